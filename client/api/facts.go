@@ -290,7 +290,7 @@ type Alert struct {
 	// Text states the problem and Remedy says what to do, each in one short sentence.
 	Text   string `json:"text"`
 	Remedy string `json:"remedy"`
-	// Steps is Remedy as data, in the same order.
+	// Steps is Remedy as data, in the order in which to take them.
 	Steps []Step `json:"steps,omitempty"`
 	// Detail holds causes and further advice, of any length. `holdfast explain` prints it.
 	Detail string `json:"detail,omitempty"`

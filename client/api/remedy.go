@@ -58,6 +58,8 @@ const (
 	IfPoweredOff Condition = "powered-off"
 	// IfFinished means that the administrator's own work is over.
 	IfFinished Condition = "finished"
+	// IfRemoved means that another node's status does not list the queried node.
+	IfRemoved Condition = "removed"
 	// IfPersists means that the steps before this one have not helped.
 	IfPersists Condition = "persists"
 	// IfWanted marks an alternative that changes the settings or gives something up.

@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -29,6 +30,15 @@ func textOf(e ast.Expr) string {
 	return "X"
 }
 
+// argumentsOf returns the texts of a call's arguments, separated by spaces.
+func argumentsOf(call *ast.CallExpr) string {
+	var words []string
+	for _, argument := range call.Args {
+		words = append(words, textOf(argument))
+	}
+	return strings.Join(words, " ")
+}
+
 // TestAdviceParses checks the subcommands, flags and arguments of every command in every branch of
 // every alert.
 func TestAdviceParses(t *testing.T) {
@@ -43,6 +53,9 @@ func TestAdviceParses(t *testing.T) {
 		}
 
 		for n := range ast.Preorder(file) {
+			if call, ok := n.(*ast.CallExpr); ok && types.ExprString(call.Fun) == "holdfast" {
+				commands[argumentsOf(call)] = true
+			}
 			if e, ok := n.(ast.Expr); ok {
 				for _, m := range advisedCommand.FindAllStringSubmatch(textOf(e), -1) {
 					commands[m[1]] = true

@@ -9,6 +9,8 @@
 // words, such as errors and plans, belong in its Detail. If the remedy is to fix that cause, the
 // alert sets NamesCause, and Fill appends the cause to the remedy.
 //
+// A remedy is also given as steps for programs. Both forms are built together; see type remedy.
+//
 // To add an alert, have the code that detects the condition record it in the status (a new kind of
 // api.Fault reaches this package without further code). Then add a rule to the list, which is
 // ordered worst first, and an example to the test. `go test ./internal/admin/alert -update`
@@ -49,10 +51,12 @@ type Rule struct {
 	// substring of the alert's text, with placeholders such as X and N for names and numbers.
 	Message, Meaning, Action string
 
-	// Fault is set if each fault of that kind, of a volume or a node, raises an alert. Text, Remedy
-	// and Detail are then the alert's, with the variables that faultAlert lists.
-	Fault                api.FaultKind
-	Text, Remedy, Detail string
+	// Fault is set if each fault of that kind, of a volume or a node, raises an alert. Text and
+	// Detail are then the alert's, with the variables that faultAlert lists.
+	Fault        api.FaultKind
+	Text, Detail string
+	// Remedy returns the remedy for a fault. name is that of its volume, or else of its node.
+	Remedy func(name string, fault *api.Fault) remedy
 	// NamesCause is set if Remedy refers to the cause in Detail; see api.Alert.
 	NamesCause bool
 	// Link is set if both ends of a link may report the fault, which raises one alert.
@@ -69,11 +73,43 @@ type Rule struct {
 	find findFunc
 }
 
+// finding is an alert as a rule reports it. Its fields are those of api.Alert, except that Remedy
+// has both the sentence and the steps, so that a rule cannot set or replace only one of them.
+type finding struct {
+	Severity            api.Severity
+	Node, Volume, Group string
+	Affects             []string
+	Text, Detail        string
+	Remedy              remedy
+	Cause               api.Cause
+	NamesCause          bool
+	For                 time.Duration
+}
+
+// alert converts a finding of the rule with the given code.
+func (f *finding) alert(code string) api.Alert {
+	return api.Alert{
+		Code:       code,
+		Severity:   f.Severity,
+		Node:       f.Node,
+		Volume:     f.Volume,
+		Group:      f.Group,
+		Affects:    f.Affects,
+		Text:       f.Text,
+		Remedy:     f.Remedy.text,
+		Steps:      f.Remedy.steps,
+		Detail:     f.Detail,
+		Cause:      f.Cause,
+		NamesCause: f.NamesCause,
+		For:        f.For,
+	}
+}
+
 // findFunc examines a status and calls found for each alert of one rule.
-type findFunc func(status *view, found func(api.Alert))
+type findFunc func(status *view, found func(finding))
 
 // findFaults is the find function of a rule that has a Fault.
-func (r *Rule) findFaults(status *view, found func(api.Alert)) {
+func (r *Rule) findFaults(status *view, found func(finding)) {
 	reported := map[[2]string]bool{} // by node and peer
 	raise := func(volume string, faults []api.Fault) {
 		for _, fault := range faults {
@@ -99,9 +135,8 @@ func (r *Rule) findFaults(status *view, found func(api.Alert)) {
 }
 
 // faultAlert fills in the rule's templates for one fault. volume is "" for the fault of a node.
-func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) api.Alert {
+func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) finding {
 	variables := map[string]string{
-		"name":    cmp.Or(volume, fault.Node),
 		"node":    fault.Node,
 		"peer":    fault.Peer,
 		"setting": fault.Setting,
@@ -113,11 +148,11 @@ func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) api.Ale
 	}
 	value := func(name string) string { return variables[name] }
 
-	alert := api.Alert{
+	alert := finding{
 		Volume:     volume,
 		For:        fault.For,
 		Text:       os.Expand(r.Text, value),
-		Remedy:     os.Expand(r.Remedy, value),
+		Remedy:     r.Remedy(cmp.Or(volume, fault.Node), fault),
 		Detail:     os.Expand(r.Detail, value),
 		NamesCause: r.NamesCause,
 	}
@@ -178,16 +213,16 @@ func (s *view) apply(rule *Rule) {
 		grace += s.ElectionSlack
 	}
 
-	find(s, func(alert api.Alert) {
+	find(s, func(found finding) {
 		// A duration of 0 is unknown, and gets no grace.
-		if alert.For > 0 && alert.For < grace {
+		if found.For > 0 && found.For < grace {
 			return
 		}
 
-		alert.Code = rule.Code
 		if rule.Lateness {
-			s.blameStarvedNode(&alert)
+			s.blameStarvedNode(rule.Code, &found)
 		}
+		alert := found.alert(rule.Code)
 
 		// Several nodes may report the same condition.
 		duplicate := slices.ContainsFunc(s.alerts, func(other api.Alert) bool {
@@ -298,6 +333,20 @@ func (s *view) self() *api.NodeStatus {
 		}
 	}
 	return &api.NodeStatus{}
+}
+
+// nodeNames lists all nodes.
+func (s *view) nodeNames() []string {
+	var names []string
+	for i := range s.Nodes {
+		names = append(names, s.Nodes[i].Name)
+	}
+	return names
+}
+
+// without returns a copy of names that lacks one of them.
+func without(names []string, omitted string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == omitted })
 }
 
 // nodesIn lists the nodes in the given state.

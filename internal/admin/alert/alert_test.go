@@ -350,6 +350,7 @@ var examples = []struct {
 	}, nil, "/d/kept"},
 	{"replica-damaged",
 		func(s *api.Status) {
+			s.Nodes = append(s.Nodes, api.NodeStatus{Name: "c-2.x", ID: 5, State: api.NodeAnswers})
 			s.Volumes[0].Faults = []api.Fault{
 				{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"},
 			}
@@ -1177,7 +1178,7 @@ func TestDiskOfWitnessHangs(t *testing.T) {
 	s.Nodes[3].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "w", For: time.Minute}}
 
 	var got []api.Severity
-	diskHangs(&view{Status: s}, func(a api.Alert) { got = append(got, a.Severity) })
+	diskHangs(&view{Status: s}, func(f finding) { got = append(got, f.Severity) })
 	if !slices.Equal(got, []api.Severity{api.SeverityRisk}) {
 		t.Errorf("got the severities %q, want only %q", got, api.SeverityRisk)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // auditLoss raises one alert for a volume, because all copies usually lose the same records.
-func auditLoss(status *view, found func(api.Alert)) {
+func auditLoss(status *view, found func(finding)) {
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
 		fault := lists.Find(volume.Faults, func(f *api.Fault) bool { return f.Audit != nil })
@@ -18,18 +18,18 @@ func auditLoss(status *view, found func(api.Alert)) {
 		}
 		lost := fault.Audit
 
-		alert := api.Alert{
+		alert := finding{
 			Volume: volume.Name,
 			Text:   fmt.Sprintf("its audit log has lost recent records, because %s filled it", culprit(lost)),
-			Remedy: fmt.Sprintf("If that is ordinary work, run `holdfast volume set %s --audit-size SIZE`",
-				volume.Name),
+			Remedy: run("If that is ordinary work, run ",
+				holdfast("volume", "set", volume.Name, "--audit-size", "SIZE").fillIn("SIZE")).when(api.IfWanted),
 			Detail: fmt.Sprintf("Node %s last lost %d records, the youngest at the age of %v",
 				fault.Node, lost.Records, lost.Age.Round(time.Second)),
 		}
 		if lost.DiskFull {
 			alert.Text = fmt.Sprintf("its audit log has lost recent records of %s, because a disk was full",
 				culprit(lost))
-			alert.Remedy = "Free space on the volume's disks"
+			alert.Remedy = freeSpace("Free space on the volume's disks", status.dataMembers(volume)...)
 		}
 		if lost.Export != "" {
 			alert.Detail += ". Most were of the export " + lost.Export

@@ -78,7 +78,7 @@ func likelyTime(status *api.Status) time.Time {
 
 // clocksDiffer raises an alert for each node whose clock differs from the majority. Without a
 // majority, it compares each clock with the queried node's.
-func clocksDiffer(status *view, found func(api.Alert)) {
+func clocksDiffer(status *view, found func(finding)) {
 	all := wallClocks(status.Status)
 	reference, wrong, ok := majorityClock(all)
 	comparedWith := "most nodes"
@@ -89,11 +89,12 @@ func clocksDiffer(status *view, found func(api.Alert)) {
 	}
 
 	for _, clock := range wrong {
-		found(api.Alert{
+		found(finding{
 			Node: clock.node,
 			Text: "the clock of node " + clock.node + " is " + clock.relativeTo(reference) + ", compared with " +
 				comparedWith,
-			Remedy: "Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`)",
+			Remedy: setClock("Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`)",
+				status.nodeNames()...),
 		})
 	}
 }

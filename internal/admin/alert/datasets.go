@@ -12,15 +12,15 @@ import (
 
 // eachSummary builds a rule that applies a check to the dataset summary of every volume that has
 // one.
-func eachSummary(check func(*api.VolumeStatus, *api.DatasetSummary, func(api.Alert))) findFunc {
-	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func eachSummary(check func(*api.VolumeStatus, *api.DatasetSummary, func(finding))) findFunc {
+	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 		if volume.Datasets != nil {
 			check(volume, volume.Datasets, found)
 		}
 	})
 }
 
-// shellWord quotes a path for a command that the reader may copy.
+// shellWord quotes a word of a command that the reader may copy.
 func shellWord(word string) string {
 	if strings.ContainsAny(word, " \t\"'`$&;|<>()*?!#\\{}[]~") {
 		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
@@ -29,49 +29,49 @@ func shellWord(word string) string {
 }
 
 // quotaAlert describes a quota that is nearly used up. subject names the export, user or group that
-// has the quota. ownerFlag selects the user or group in `holdfast quota set`, as in " --user 1000",
-// and is empty for the quota of a whole export.
-func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, ownerFlag string) api.Alert {
+// has the quota. ownerFlag selects the user or group in `holdfast quota set`, as in "--user",
+// "1000", and is empty for the quota of a whole export.
+func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject string, ownerFlag ...string) finding {
 	// A quota limits both bytes and files. The alert is about the one that is closer to its limit.
 	used := quota.Used.Fraction(quota.Limit)
 	bytesUsed := quota.Used.Fraction(api.Usage{Bytes: quota.Limit.Bytes})
 	filesAreScarcer := used > bytesUsed
 
 	limit := humanize.IBytes(quota.Limit.Bytes)
-	flag := " --size SIZE"
+	flag, value := "--size", "SIZE"
 	if filesAreScarcer {
 		limit = fmt.Sprintf("%d files", quota.Limit.Files)
-		flag = " --files COUNT"
+		flag, value = "--files", "COUNT"
 	}
 
-	remedy := "run `holdfast quota set " + volume.Name + " " + shellWord(quota.Path) + ownerFlag + flag + "`"
+	setQuota := holdfast("quota", "set", volume.Name, quota.Path).with(ownerFlag...).with(flag, value).fillIn(value)
+	raise := run("run ", setQuota)
 	if quota.Claim != "" && !filesAreScarcer {
-		remedy = "expand the Kubernetes claim " + quota.Claim
+		raise = other("expand the Kubernetes claim " + quota.Claim)
 	}
 
-	return api.Alert{
+	return finding{
 		Text:   fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit),
-		Remedy: "Remove files, or " + remedy,
+		Remedy: join(other("Remove files, or "), raise).when(api.IfWanted),
 	}
 }
 
 // exportQuota reports exports that have nearly used up their quotas.
-var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for i := range summary.ExportQuotas {
 		if quota := &summary.ExportQuotas[i]; quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
-			found(quotaAlert(volume, quota, "export "+quota.Path, "" /* ownerFlag */))
+			found(quotaAlert(volume, quota, "export "+quota.Path))
 		}
 	}
 })
 
 // ownerQuota reports users and groups that have nearly used up their quotas.
-var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for i := range summary.OwnerQuotas {
 		quota := &summary.OwnerQuotas[i]
 		if quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
 			subject := fmt.Sprintf("%s %d in %s", quota.Kind, quota.ID, quota.Path)
-			ownerFlag := fmt.Sprintf(" --%s %d", quota.Kind, quota.ID)
-			alert := quotaAlert(volume, quota, subject, ownerFlag)
+			alert := quotaAlert(volume, quota, subject, fmt.Sprint("--", quota.Kind), fmt.Sprint(quota.ID))
 
 			// A summary has no room for more quotas, so the last alert says where to find the rest.
 			if i == api.MaxSummarized-1 {
@@ -86,11 +86,11 @@ var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.Dataset
 
 // exportProblem reports exports whose files are not the same as those of their datasets, to which
 // snapshots and quotas apply; see api.Dataset.Problem.
-var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for _, trouble := range summary.Problems {
-		found(api.Alert{
+		found(finding{
 			Text:       "the snapshots and quotas of " + trouble.Path + " do not cover the same files as its export",
-			Remedy:     fixCause,
+			Remedy:     other(fixCause),
 			NamesCause: true,
 			Detail:     trouble.Detail,
 			Cause:      trouble.Cause,
@@ -99,17 +99,21 @@ var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSu
 })
 
 // exportStalled reports unfinished clones, rollbacks and restores that keep clients waiting.
-var exportStalled = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
-	for _, trouble := range summary.Stalled {
+var exportStalled = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
+	if volume.Datasets == nil {
+		return
+	}
+
+	for _, trouble := range volume.Datasets.Stalled {
 		if trouble.Fields.Transfer == cause.Copy {
 			continue // copyInterrupted reports it.
 		}
 
-		remedy := stallRemedy(volume, &trouble)
-		found(api.Alert{
+		remedy := status.stallRemedy(volume, &trouble)
+		found(finding{
 			Text:       "an operation on " + trouble.Path + " is unfinished, and its clients have to wait",
 			Remedy:     remedy,
-			NamesCause: remedy == fixCause,
+			NamesCause: remedy.text == fixCause,
 			Detail:     trouble.Detail,
 			Cause:      trouble.Cause,
 		})
@@ -117,32 +121,37 @@ var exportStalled = eachSummary(func(volume *api.VolumeStatus, summary *api.Data
 })
 
 // stallRemedy returns the remedy for an unfinished clone, rollback or restore.
-func stallRemedy(volume *api.VolumeStatus, trouble *api.ExportTrouble) string {
+func (s *view) stallRemedy(volume *api.VolumeStatus, trouble *api.ExportTrouble) remedy {
 	switch trouble.Code {
 	case cause.Running:
 		if kind := trouble.Fields.Transfer; kind == cause.Rollback || kind == cause.Clone {
-			return "Wait for the " + string(kind) + " to finish"
+			return wait("Wait for the " + string(kind) + " to finish")
 		}
-		return "Wait for the restore to finish"
+		return wait("Wait for the restore to finish")
 	case cause.Interrupted:
-		return "Repeat the restore, or discard it with " + discardCommand(volume, trouble.Path)
+		return join(other("Repeat the restore"), discardRemedy(volume, trouble.Path))
 	case cause.NoSpace:
-		return "Free space, or raise the volume's size or the export's quota"
+		return join(
+			freeSpace("Free space", s.dataMembers(volume)...),
+			other(", or raise the volume's size or the export's quota").when(api.IfWanted),
+		)
 	case cause.Inconsistent:
-		return "Its source is inconsistent, so run `holdfast volume check " + volume.Name + "`"
+		return run("Its source is inconsistent, so run ", holdfast("volume", "check", volume.Name))
 	}
 
 	// An unknown code comes from a leader that runs another release.
-	return fixCause
+	return other(fixCause)
 }
 
-func discardCommand(volume *api.VolumeStatus, path string) string {
-	return fmt.Sprintf("`holdfast export remove %s %s --delete-data`", volume.Name, shellWord(path))
+// discardRemedy ends a sentence with the alternative of giving up an unfinished export.
+func discardRemedy(volume *api.VolumeStatus, path string) remedy {
+	remove := holdfast("export", "remove", volume.Name, path, "--delete-data")
+	return run(", or discard it with ", remove).when(api.IfWanted)
 }
 
 // copyInterrupted raises one alert for all exports that a pass of `holdfast switch copy` has left
 // unfinished.
-var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	var paths []string
 	for _, trouble := range summary.Stalled {
 		if trouble.Fields.Transfer == cause.Copy {
@@ -151,20 +160,20 @@ var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.Dataset
 	}
 
 	if len(paths) > 0 {
-		found(api.Alert{
+		found(finding{
 			Text:   "the last pass of the copy from the old server was interrupted",
-			Remedy: "Run `holdfast switch copy` again",
+			Remedy: join(run("Run ", holdfast("switch", "copy")), prose(" again")),
 			Detail: "What has been copied is kept. The pass did not finish " + api.List(paths),
 		})
 	}
 })
 
 // scheduleFailed reports exports whose scheduled snapshots fail.
-var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for _, trouble := range summary.Unscheduled {
-		found(api.Alert{
+		found(finding{
 			Text:       "the snapshot schedule of " + trouble.Path + " is failing",
-			Remedy:     fixCause + ", and the missing snapshot is taken within a minute",
+			Remedy:     join(other(fixCause), wait(", and the missing snapshot is taken within a minute")),
 			NamesCause: true,
 			Detail:     trouble.Detail,
 			Cause:      trouble.Cause,

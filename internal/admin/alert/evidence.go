@@ -33,19 +33,22 @@ func (s *view) othersGone() bool {
 	return len(silent) == len(s.Nodes)-1 && s.allGone(silent)
 }
 
-// remedyUnlessRunning returns remedy, which assumes that the named node is off. If the node is
+// remedyUnlessRunning returns ifOff, which assumes that the named node is off. If the node is
 // known to be running, it returns other advice instead.
-func (s *view) remedyUnlessRunning(name, remedy string) string {
+func (s *view) remedyUnlessRunning(name string, ifOff remedy) remedy {
 	if node := s.NodeNamed(name); node != nil && node.Connected {
 		return slowNodesRemedy([]string{name})
 	}
-	return remedy
+	return ifOff
 }
 
 // slowNodesRemedy returns the remedy for nodes that are connected, but do not respond in time.
-func slowNodesRemedy(names []string) string {
-	return "Check the CPU, memory and network of " + nodesText(names) +
-		plural(names, ", which is still connected, and restart it if it hangs", ", which are still connected")
+func slowNodesRemedy(names []string) remedy {
+	return join(
+		checkLoad("Check the CPU, memory", names...),
+		checkNetworkOfEach(" and network of "+nodesText(names), names),
+		prose(plural(names, ", which is still connected, and restart it if it hangs", ", which are still connected")),
+	)
 }
 
 // mayBeDown reports whether there is no sign that the named node is running.
@@ -54,26 +57,39 @@ func (s *view) mayBeDown(name string) bool {
 	return node == nil || (!node.Responds() && !node.Connected)
 }
 
+// possiblyDown lists those of the named nodes that may be down.
+func (s *view) possiblyDown(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !s.mayBeDown(name) })
+}
+
 // startRemedy returns the remedy for silent nodes. It advises starting only those that may be down.
-func (s *view) startRemedy(silent []string) string {
-	down := slices.DeleteFunc(slices.Clone(silent), func(name string) bool { return !s.mayBeDown(name) })
+func (s *view) startRemedy(silent []string) remedy {
+	down := s.possiblyDown(silent)
 	if len(down) == 0 {
 		return slowNodesRemedy(silent)
 	}
-	return "Start " + nodesText(down)
+	return start("Start "+nodesText(down), down...)
 }
 
 // startOrRecoverRemedy returns the remedy for a cluster that cannot continue without the silent
 // nodes.
-func (s *view) startOrRecoverRemedy(silent []string) string {
-	start := s.startRemedy(silent)
+func (s *view) startOrRecoverRemedy(silent []string) remedy {
+	startThem := s.startRemedy(silent)
 	if slices.ContainsFunc(silent, func(name string) bool { return !s.mayBeDown(name) }) {
-		return start
+		return startThem
 	}
 	if s.allGone(silent) {
-		return start + ", or run `holdfast recover` if the loss is permanent"
+		return join(
+			startThem,
+			run(", or run ", holdfast("recover")).when(api.IfLost),
+			prose(" if the loss is permanent"),
+		)
 	}
-	return start + ", or check " + plural(silent, "its", "their") + " load and network"
+	return join(
+		startThem,
+		checkLoad(", or check "+plural(silent, "its", "their")+" load", silent...),
+		checkNetworkOfEach(" and network", silent),
+	)
 }
 
 // majorityLost reports whether there is evidence that the remaining members of an unserved volume

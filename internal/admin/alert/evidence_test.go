@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -19,17 +20,14 @@ import (
 // destructiveAdvice matches advice that gives up a node, a copy or data.
 var destructiveAdvice = regexp.MustCompile("node (replace|remove|confirm-off)|(?i:run|with|use) `holdfast recover|" +
 	"--(force|delete-data|copies|repair|discard)|clients release|(volume|snapshot) delete|" +
-	"snapshot rollback|delete its data")
+	"snapshot rollback|delete its data|^holdfast recover")
 
 // situation is a series of changes to a healthy cluster.
 type situation []func(s *api.Status)
 
 // advice returns the remedies and details of the situation's alerts.
 func (changes situation) advice() string {
-	s := healthy()
-	for _, change := range changes {
-		change(s)
-	}
+	s := changes.status()
 	Fill(s)
 
 	var lines []string
@@ -218,7 +216,22 @@ func TestRemediesNameCauses(t *testing.T) {
 	}
 }
 
-// alertLiterals returns the package's string literals, except for those of the manual's table.
+// commandPattern returns the command line that a call of holdfast builds, with %s for each word
+// that is not a literal.
+func commandPattern(call *ast.CallExpr) string {
+	line := "holdfast"
+	for _, argument := range call.Args {
+		word := "%s"
+		if literal, ok := argument.(*ast.BasicLit); ok {
+			word, _ = strconv.Unquote(literal.Value) // the compiler has accepted it as a string
+		}
+		line += " " + word
+	}
+	return line
+}
+
+// alertLiterals returns the package's string literals and commands, except for those of the
+// manual's table.
 func alertLiterals(t *testing.T) []string {
 	var texts []string
 	collect := func(node ast.Node) bool {
@@ -226,6 +239,10 @@ func alertLiterals(t *testing.T) []string {
 		case *ast.KeyValueExpr:
 			key, ok := node.Key.(*ast.Ident)
 			return !ok || !slices.Contains([]string{"Message", "Meaning", "Action"}, key.Name)
+		case *ast.CallExpr:
+			if types.ExprString(node.Fun) == "holdfast" {
+				texts = append(texts, commandPattern(node))
+			}
 		case *ast.BasicLit:
 			text, _ := strconv.Unquote(node.Value) // a number has no text
 			texts = append(texts, text)

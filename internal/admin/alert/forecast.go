@@ -12,7 +12,7 @@ import (
 )
 
 // diskFilling reports disks and fast parts that will be full within weeks.
-var diskFilling = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+var diskFilling = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	reported := map[string]bool{} // several disks can share a fast part
 	check := func(what string, forecast *api.Forecast) {
 		if forecast == nil || !forecast.Soon || reported[what] {
@@ -20,9 +20,9 @@ var diskFilling = eachNode(func(status *view, node *api.NodeStatus, found func(a
 		}
 
 		reported[what] = true
-		found(api.Alert{
+		found(finding{
 			Text:   what + " of node " + node.Name + " will be full " + whenFull(forecast),
-			Remedy: "Free space on it, or enlarge it",
+			Remedy: freeSpace("Free space on it, or enlarge it", node.Name),
 			Detail: growthText(forecast) + "; see `holdfast top --machine " + node.Name + " --since 14d`",
 		})
 	}
@@ -50,14 +50,14 @@ func holdsFullVolume(status *view, node, disk string) bool {
 }
 
 // volumeFilling reports volumes that will reach their configured size within weeks.
-var volumeFilling = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var volumeFilling = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	if volume.Forecast == nil || !volume.Forecast.Soon {
 		return
 	}
 
-	found(api.Alert{
+	found(finding{
 		Text:   "it will reach its size " + whenFull(volume.Forecast),
-		Remedy: "Remove files, or raise the limit with `holdfast volume set " + volume.Name + " --size SIZE`",
+		Remedy: sizeRemedy(volume),
 		Detail: growthText(volume.Forecast) + "; see `holdfast top " + volume.Name + " --since 14d`",
 	})
 })

@@ -10,11 +10,11 @@ import (
 
 // eachGroup builds a rule that applies a check to every failover group. An alert is about the
 // group's node unless it names another.
-func eachGroup(check func(status *view, group *api.GroupStatus, found func(api.Alert))) findFunc {
-	return func(status *view, found func(api.Alert)) {
+func eachGroup(check func(status *view, group *api.GroupStatus, found func(finding))) findFunc {
+	return func(status *view, found func(finding)) {
 		for i := range status.Groups {
 			group := &status.Groups[i]
-			check(status, group, func(alert api.Alert) {
+			check(status, group, func(alert finding) {
 				alert.Group = group.Name
 				alert.Node = cmp.Or(alert.Node, group.Node)
 				found(alert)
@@ -26,42 +26,75 @@ func eachGroup(check func(status *view, group *api.GroupStatus, found func(api.A
 // fixCause begins the remedy of an alert that sets NamesCause.
 const fixCause = "Fix this cause"
 
+// fixCauseOfFault is the Remedy of a rule whose fault describes its own cause.
+func fixCauseOfFault(_ string, fault *api.Fault) remedy { return other(fixCause, fault.Node) }
+
 // startOrConfirmRemedy returns the remedy for a node that may be running without responding.
-func startOrConfirmRemedy(node string) string {
-	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " +
-		node + "`"
+func startOrConfirmRemedy(node string) remedy {
+	return join(start("Start node "+node, node), confirmOffRemedy("it", node))
+}
+
+// confirmOffRemedy ends a sentence with the alternative of confirming that a node is off. subject
+// is how the sentence refers to the node.
+func confirmOffRemedy(subject, node string) remedy {
+	lead := " or, if you are sure that " + subject + " is powered off, run "
+	return run(lead, holdfast("node", "confirm-off", node)).when(api.IfPoweredOff)
+}
+
+// retryRemedy returns the remedy for a failover group that has failed for a known cause.
+func retryRemedy(group *api.GroupStatus) remedy {
+	return join(other(fixCause), run(", then run ", holdfast("group", "retry", group.Name)))
+}
+
+// manageRemedy returns the remedy for an unmanaged failover group.
+func manageRemedy(group *api.GroupStatus) remedy {
+	return run("Run ", holdfast("group", "set", group.Name, "--unmanaged=false")).when(api.IfFinished)
+}
+
+// moveRemedy ends a sentence with the alternative of moving a volume or a failover group.
+func moveRemedy(name string) remedy {
+	return run(", or try another node with ", holdfast("move", name))
 }
 
 // groupRemedy returns the remedy for a failover group that is not running. If namesCause is set,
 // the remedy says to fix a cause, and the caller must put the result of groupCause in the alert's
 // Detail.
-func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bool) {
+func (s *view) groupRemedy(group *api.GroupStatus) (advice remedy, namesCause bool) {
 	silent := s.silentAmong(group.Nodes)
 
 	switch {
 	case group.State == api.GroupOff:
-		return "Run `holdfast group start " + group.Name + "`", false
+		return run("Run ", holdfast("group", "start", group.Name)).when(api.IfFinished), false
 	case group.State == api.GroupUnmanaged:
-		return "Run `holdfast group set " + group.Name + " --unmanaged=false`", false
+		return manageRemedy(group), false
 	case group.State == api.GroupUnknown:
-		return "Start a majority of the nodes and check the network between them", false
+		return join(
+			start("Start a majority of the nodes", s.nodeNames()...),
+			checkNetwork(" and check the network between them", s.nodeNames()...),
+		), false
 	case group.State == api.GroupSilent && group.Stuck:
 		holder := s.NodeNamed(group.Node)
 		// If the node itself responds, only its separate service for failover groups can be silent.
 		if holder != nil && holder.Responds() {
-			return "Check the service holdfast-groups and the network on node " + group.Node, false
+			return join(
+				start("Check the service holdfast-groups", group.Node),
+				checkNetwork(" and the network on node "+group.Node, group.Node),
+			), false
 		}
 		return s.remedyUnlessRunning(group.Node, startOrConfirmRemedy(group.Node)), false
 	case inTransition(group):
-		return "Wait, or check `journalctl -u holdfast-groups` on node " + group.Node, false
+		return join(
+			wait("Wait"),
+			other(", or check `journalctl -u holdfast-groups` on node "+group.Node, group.Node),
+		), false
 	case group.State == api.GroupWaiting && len(silent) > 0:
 		return s.startRemedy(silent), false
 	case groupCause(group) == "":
-		return "Check `journalctl -u holdfast -u holdfast-groups` on the group's nodes", false
+		return other("Check `journalctl -u holdfast -u holdfast-groups` on the group's nodes", group.Nodes...), false
 	case group.State == api.GroupWaiting && len(group.Failures) > 0:
-		return fixCause + ", then run `holdfast group retry " + group.Name + "`", true
+		return retryRemedy(group), true
 	}
-	return fixCause, true
+	return other(fixCause), true
 }
 
 // inTransition reports whether a group is starting or stopping, and nothing is known to be wrong.
@@ -80,8 +113,8 @@ func groupCause(group *api.GroupStatus) string {
 }
 
 // groupStopped reports failover groups that should be running but are not.
-var groupStopped = eachGroup(func(status *view, group *api.GroupStatus, found func(api.Alert)) {
-	alert := api.Alert{
+var groupStopped = eachGroup(func(status *view, group *api.GroupStatus, found func(finding)) {
+	alert := finding{
 		For:    group.DownFor,
 		Text:   "failover group " + group.Name + " is not running",
 		Detail: groupCause(group),
@@ -111,7 +144,7 @@ var groupStopped = eachGroup(func(status *view, group *api.GroupStatus, found fu
 
 // groupUnsettled reports failover groups that may not be running although they should be. If the
 // condition persists, groupStopped reports it instead.
-var groupUnsettled = eachGroup(func(status *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupUnsettled = eachGroup(func(status *view, group *api.GroupStatus, found func(finding)) {
 	var text string
 	switch group.State {
 	case api.GroupStarting:
@@ -132,16 +165,16 @@ var groupUnsettled = eachGroup(func(status *view, group *api.GroupStatus, found 
 		return a.Group == group.Name && a.Severity == api.SeverityDown
 	})
 	if !stopped && !status.isolated {
-		found(api.Alert{Text: "failover group " + group.Name + " " + text, Remedy: "Check again shortly"})
+		found(finding{Text: "failover group " + group.Name + " " + text, Remedy: wait("Check again shortly")})
 	}
 })
 
 // groupUnmanaged reports failover groups that the cluster leaves alone.
-var groupUnmanaged = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupUnmanaged = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	if group.State == api.GroupUnmanaged {
-		found(api.Alert{
+		found(finding{
 			Text:   "failover group " + group.Name + " is unmanaged, so it is neither monitored nor failed over",
-			Remedy: "Run `holdfast group set " + group.Name + " --unmanaged=false` when you have finished",
+			Remedy: join(manageRemedy(group), prose(" when you have finished")),
 			Detail: group.Plan,
 		})
 	}
@@ -149,36 +182,39 @@ var groupUnmanaged = eachGroup(func(_ *view, group *api.GroupStatus, found func(
 
 // groupUnguarded reports failover groups that have no watchdog and therefore cannot fail over until
 // an administrator confirms that the failed machine is off.
-var groupUnguarded = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupUnguarded = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	if group.Guard != api.GuardManual {
 		return
 	}
-	found(api.Alert{
+	found(finding{
 		Text: "failover group " + group.Name + " has no watchdog on node " + group.Node +
 			", so it cannot fail over automatically",
-		Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + group.Name + "`",
+		Remedy: join(
+			run("Run ", program("modprobe", "softdog").on(group.Node)),
+			run(" there, then restart the group with ", holdfast("move", group.Name)),
+		),
 		Detail: group.WatchdogProblem,
 	})
 })
 
 // groupFence reports fencing devices that would be unable to power off their machines.
-var groupFence = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupFence = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	for _, candidate := range group.UnfenceableNodes {
-		found(api.Alert{
+		found(finding{
 			Node: candidate.Node,
 			Text: "no other node can use the fencing device of node " + candidate.Node +
 				", a candidate for failover group " + group.Name,
-			Remedy:     fixCause,
+			Remedy:     other(fixCause),
 			NamesCause: true,
 			Detail:     candidate.Why,
 		})
 	}
 
 	if group.FencingProblem != "" {
-		found(api.Alert{
+		found(finding{
 			Text: "no other node can use the fencing device of node " + group.Node +
 				", which runs failover group " + group.Name,
-			Remedy:     fixCause,
+			Remedy:     other(fixCause),
 			NamesCause: true,
 			Detail:     group.FencingProblem,
 		})
@@ -186,11 +222,11 @@ var groupFence = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.
 })
 
 // groupSingleNode reports failover groups that would not survive the loss of their node.
-var groupSingleNode = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupSingleNode = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	if group.Alone() {
-		found(api.Alert{
+		found(finding{
 			Text:       "failover group " + group.Name + " can run only on node " + group.Node,
-			Remedy:     "Make another of its nodes able to run it",
+			Remedy:     other("Make another of its nodes able to run it", without(group.Nodes, group.Node)...),
 			Detail:     strings.Join(group.Obstacles, "; "),
 			NamesCause: true,
 		})
@@ -199,7 +235,7 @@ var groupSingleNode = eachGroup(func(_ *view, group *api.GroupStatus, found func
 
 // groupFailed reports recent failures from which a failover group has recovered. Each failure is
 // reported until it expires.
-var groupFailed = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupFailed = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	if group.Stuck || group.State == api.GroupOff {
 		return
 	}
@@ -210,11 +246,11 @@ var groupFailed = eachGroup(func(_ *view, group *api.GroupStatus, found func(api
 			outcome = " and was restarted"
 		}
 
-		found(api.Alert{
+		found(finding{
 			Node:       failure.Node,
 			Text:       "failover group " + group.Name + " failed on node " + failure.Node + outcome,
 			Detail:     failure.Why,
-			Remedy:     fixCause + ", then run `holdfast group retry " + group.Name + "`",
+			Remedy:     retryRemedy(group),
 			NamesCause: true,
 		})
 	}

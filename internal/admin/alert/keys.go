@@ -10,49 +10,63 @@ import (
 const authorityMargin = 365 * 24 * time.Hour
 
 // oldKeys reports the nodes that have missed a rotation, which may include the queried node.
-func oldKeys(status *view, found func(api.Alert)) {
+func oldKeys(status *view, found func(finding)) {
 	const missed = " is shut out, because it has missed the replacement of the cluster's keys"
 	const caution = "Readmit it only if its disks have not been in the wrong hands"
 
 	if len(status.nodesIn(api.NodeNewKeys)) > 0 {
-		found(api.Alert{
+		readmit := holdfast("node", "readmit", status.Node).on(status.dataNodeAmong(status.nodesIn(api.NodeNewKeys)))
+		found(finding{
 			Node:     status.Node,
 			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
-			Remedy:   "Run `holdfast node readmit " + status.Node + "` on another data node",
+			Remedy:   join(run("Run ", readmit).when(api.IfWanted), prose(" on another data node")),
 			Detail:   caution,
 		})
 	}
 
 	for _, name := range status.nodesIn(api.NodeOldKeys) {
-		found(api.Alert{
+		found(finding{
 			Node:   name,
 			Text:   "node " + name + missed,
-			Remedy: "Run `holdfast node readmit " + name + "`",
+			Remedy: run("Run ", holdfast("node", "readmit", name)).when(api.IfWanted),
 			Detail: caution,
 		})
 	}
 }
 
+// dataNodeAmong returns the first of the named nodes that is a data node, or "".
+func (s *view) dataNodeAmong(names []string) string {
+	for _, name := range names {
+		if node := s.NodeNamed(name); node != nil && !isWitness(node) {
+			return name
+		}
+	}
+	return ""
+}
+
 // rotationUnfinished reports that the cluster still accepts what its former keys have issued.
-func rotationUnfinished(status *view, found func(api.Alert)) {
+func rotationUnfinished(status *view, found func(finding)) {
 	if status.Authority.AcceptsOld {
-		found(api.Alert{
+		list := run("", holdfast("cert", "rotate", "--dry-run"))
+		found(finding{
 			Text: "certificates, passwords and tokens from before " + date(status.Authority.Rotated) +
 				" are still accepted",
-			Remedy: "Replace those that `holdfast cert rotate --dry-run` lists, " +
-				"then run `holdfast cert rotate --finish`",
+			Remedy: join(
+				other("Replace those that ").after(list),
+				run(" lists, then run ", holdfast("cert", "rotate", "--finish")).when(api.IfWanted),
+			),
 		})
 	}
 }
 
 // authorityExpiring announces the end of the cluster's authority, after which no two nodes connect.
-func authorityExpiring(status *view, found func(api.Alert)) {
+func authorityExpiring(status *view, found func(finding)) {
 	expires := status.Authority.Expires
 	if !expires.IsZero() && expires.Sub(likelyTime(status.Status)) < authorityMargin {
-		found(api.Alert{
+		found(finding{
 			Text:   "the cluster's certificate authority expires on " + date(expires),
-			Remedy: "Run `holdfast cert rotate` before then",
+			Remedy: join(run("Run ", holdfast("cert", "rotate")).when(api.IfWanted), prose(" before then")),
 		})
 	}
 }

@@ -18,11 +18,11 @@ import (
 const certificateMargin = 14 * 24 * time.Hour
 
 // eachNode builds a rule that applies a check to every node.
-func eachNode(check func(status *view, node *api.NodeStatus, found func(api.Alert))) findFunc {
-	return func(status *view, found func(api.Alert)) {
+func eachNode(check func(status *view, node *api.NodeStatus, found func(finding))) findFunc {
+	return func(status *view, found func(finding)) {
 		for i := range status.Nodes {
 			node := &status.Nodes[i]
-			check(status, node, func(alert api.Alert) {
+			check(status, node, func(alert finding) {
 				alert.Node = node.Name
 				found(alert)
 			})
@@ -31,8 +31,8 @@ func eachNode(check func(status *view, node *api.NodeStatus, found func(api.Aler
 }
 
 // eachNodeFault builds a rule for one kind of node fault.
-func eachNodeFault(kind api.FaultKind, describe func(fault *api.Fault) api.Alert) findFunc {
-	return eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+func eachNodeFault(kind api.FaultKind, describe func(fault *api.Fault) finding) findFunc {
+	return eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 		for i := range node.Faults {
 			if fault := &node.Faults[i]; fault.Kind == kind && !status.isArtifact(fault) {
 				alert := describe(fault)
@@ -49,18 +49,22 @@ func hasFault(node *api.NodeStatus, kind api.FaultKind) bool {
 }
 
 // clusterUnknown reports that the queried node has no information about its cluster.
-func clusterUnknown(status *view, found func(api.Alert)) {
+func clusterUnknown(status *view, found func(finding)) {
 	if len(status.Nodes) == 0 {
-		found(api.Alert{
-			Node:   status.Node,
-			Text:   "node " + status.Node + " has not been contacted by the cluster yet",
-			Remedy: "If this persists, check that the other nodes can reach its `peer_address`",
+		found(finding{
+			Node: status.Node,
+			Text: "node " + status.Node + " has not been contacted by the cluster yet",
+			Remedy: join(
+				wait("If this persists"),
+				checkNetwork(", check that the other nodes can reach its `peer_address`", status.Node).
+					when(api.IfPersists),
+			),
 		})
 	}
 }
 
 // nodesMoved reports that the queried node has a new address, and finds no majority from there.
-func nodesMoved(status *view, found func(api.Alert)) {
+func nodesMoved(status *view, found func(finding)) {
 	if !status.StrandedByMove() || status.CutOff() || len(status.nodesIn(api.NodeSilent)) == 0 {
 		return
 	}
@@ -71,10 +75,16 @@ func nodesMoved(status *view, found func(api.Alert)) {
 		entries = append(entries, node.Name+"="+cmp.Or(node.NewPeer, "ADDRESS"))
 	}
 
-	alert := api.Alert{
+	peers := strings.Join(entries, ",")
+	setPeers := holdfast("node", "set", "--peer", peers).on(status.nodeNames()...)
+	if slices.ContainsFunc(status.Nodes, func(node api.NodeStatus) bool { return node.NewPeer == "" }) {
+		setPeers = setPeers.fillIn(peers)
+	}
+
+	alert := finding{
 		Node:   status.Node,
 		Text:   "node " + status.Node + " is no longer at its recorded address, and finds no majority",
-		Remedy: "If the nodes have moved, run `holdfast node set --peer " + strings.Join(entries, ",") + "` on each",
+		Remedy: join(run("If the nodes have moved, run ", setPeers).when(api.IfWanted), prose(" on each")),
 		Detail: "That command needs no majority, and gives up no copy and no lock. " +
 			"If it has run on each node, check the addresses, and that the nodes are up",
 	}
@@ -85,14 +95,14 @@ func nodesMoved(status *view, found func(api.Alert)) {
 }
 
 // nodeIsolated reports that no other node responds to the queried node.
-func nodeIsolated(status *view, found func(api.Alert)) {
+func nodeIsolated(status *view, found func(finding)) {
 	// If certificates are the cause (CutOff), the rules in trust.go report that instead. If a move
 	// is, nodesMoved does.
 	if !status.isolated || status.CutOff() || status.StrandedByMove() {
 		return
 	}
 
-	alert := api.Alert{
+	alert := finding{
 		Node: status.Node,
 		For:  status.Quorum.Leaderless,
 		Text: "node " + status.Node + " cannot reach any other node",
@@ -108,15 +118,19 @@ func nodeIsolated(status *view, found func(api.Alert)) {
 		}
 	}
 
-	alert.Remedy = "Query another node, which may still be serving"
+	others := without(status.nodeNames(), status.Node)
+	alert.Remedy = query("Query another node, which may still be serving", others...)
 	switch {
 	case hasFault(status.self(), api.FaultPairFencing):
-		alert.Remedy = "Wait for the fencing to complete"
+		alert.Remedy = wait("Wait for the fencing to complete")
 	case !slices.ContainsFunc(status.nodesIn(api.NodeSilent), status.mayBeDown):
 		// The other nodes are still connected, so there is none to start.
 	case len(down) > 0 && !status.Quorum.Pair:
 		// A pair is left out because it has alerts of its own.
-		alert.Remedy = "Query another node, or start the other nodes if none responds"
+		alert.Remedy = join(
+			query("Query another node", others...),
+			start(", or start the other nodes if none responds", others...).when(api.IfPersists),
+		)
 		alert.Detail = "This node cannot serve " + api.List(down) + " alone"
 		if status.othersGone() {
 			alert.Detail += ". If the other nodes are permanently lost, run `holdfast recover`"
@@ -134,12 +148,12 @@ func holdsUnserved(status *view, node string) bool {
 
 // nodeSilent reports nodes that are not responding. It stays quiet on an isolated node, which may
 // itself be at fault.
-var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	if node.State != api.NodeSilent || status.isolated {
 		return
 	}
 
-	alert := api.Alert{Text: "node " + node.Name + " is not responding at " + node.Peer}
+	alert := finding{Text: "node " + node.Name + " is not responding at " + node.Peer}
 	switch {
 	case node.Leaving:
 		alert.Text = "node " + node.Name + " is not responding and is being removed"
@@ -149,25 +163,39 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(ap
 		if numbered && status.NodeNamed(name) != nil {
 			alert.Text = "the lost node " + name + " is being removed, and is listed as " + node.Name + " meanwhile"
 		}
-		alert.Remedy = "Wait for the removal to complete"
+		alert.Remedy = wait("Wait for the removal to complete")
 	case node.NewPeer != "":
 		alert.Text += " or " + node.NewPeer
-		alert.Remedy = "Check its new address, and run `holdfast node set --peer NAME=ADDRESS,...` there too"
+		const peers = "NAME=ADDRESS,..."
+		alert.Remedy = join(
+			checkNetwork("Check its new address", node.Name),
+			run(", and run ", holdfast("node", "set", "--peer", peers).fillIn(peers).on(node.Name)).when(api.IfWanted),
+			prose(" there too"),
+		)
 	case holdsUnserved(status, node.Name):
 		alert.Remedy = status.remedyUnlessRunning(node.Name,
-			"Start the node, and do not replace it, because volumes need its data")
+			start("Start the node, and do not replace it, because volumes need its data", node.Name))
 	case !node.Gone():
-		alert.Remedy = status.remedyUnlessRunning(node.Name, "Start the node, or check its network")
+		alert.Remedy = status.remedyUnlessRunning(node.Name, startOrReconnectRemedy("the node", node.Name))
 	default:
-		alert.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + node.Name + "`"
+		alert.Remedy = join(
+			start("Start the node", node.Name),
+			run(" or, if it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
+		)
 	}
 	found(alert)
 })
 
+// startOrReconnectRemedy returns the remedy for a node that is either down or cut off. subject is
+// how the sentence refers to the node.
+func startOrReconnectRemedy(subject, node string) remedy {
+	return join(start("Start "+subject, node), checkNetwork(", or check its network", node))
+}
+
 // diskHangs reports unresponsive disks. The alert is more severe for a witness, which then cannot
 // vote and has no lagging replica that would reveal the problem.
-func diskHangs(status *view, found func(api.Alert)) {
-	hangingDisks(status, func(alert api.Alert) {
+func diskHangs(status *view, found func(finding)) {
+	hangingDisks(status, func(alert finding) {
 		onWitness := slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool {
 			return n.Name == alert.Node && isWitness(&n)
 		})
@@ -180,27 +208,31 @@ func diskHangs(status *view, found func(api.Alert)) {
 }
 
 // hangingDisks finds the alerts for diskHangs, without regard to the nodes' roles.
-var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) api.Alert {
-	return api.Alert{
+var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) finding {
+	return finding{
 		Text: "the disk of node " + fault.Node + " is not responding (a write was issued " +
 			formatDuration(fault.For) + " ago)",
-		Remedy: "Check the disk and the kernel log (`dmesg`) on that node",
+		Remedy: checkDisk("Check the disk and the kernel log (`dmesg`) on that node", fault.Node),
 	}
 })
 
 // diskFailed reports named disks that have failed or are missing.
-var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.Alert {
+var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) finding {
 	// A directory that holds only fast parts has no name but its path.
 	device := "disk " + fault.Setting
 	if strings.HasPrefix(fault.Setting, "/") {
 		device = "the fast part " + fault.Setting
 	}
 
-	return api.Alert{
+	return finding{
 		Text: device + " of node " + fault.Node +
 			" has failed or is missing, so any copies on it are stopped",
-		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
-		Remedy: "Mount or repair the disk, and run `holdfast node disk add " + fault.Setting + "` there",
+		Cause: api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
+		Remedy: join(
+			checkDisk("Mount or repair the disk", fault.Node),
+			run(", and run ", holdfast("node", "disk", "add", fault.Setting).on(fault.Node)),
+			prose(" there"),
+		),
 		Detail: fault.Detail + ". If the disk is dead, mount an empty one and run `holdfast node disk replace " +
 			fault.Setting + "`",
 	}
@@ -208,7 +240,7 @@ var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.A
 
 // noLink reports a broken link between two nodes that are both up. An unresponsive node has its
 // own alert.
-func noLink(status *view, found func(api.Alert)) {
+func noLink(status *view, found func(finding)) {
 	cut := CutLinks(status.Status)
 	for i := range status.Nodes {
 		for _, fault := range status.Nodes[i].Faults {
@@ -218,48 +250,57 @@ func noLink(status *view, found func(api.Alert)) {
 
 			// One alert stands for both ends.
 			delete(cut, [2]string{fault.Peer, fault.Node})
-			found(api.Alert{
+			found(finding{
 				Node: fault.Node, For: fault.For,
 				Text:   "nodes " + fault.Node + " and " + fault.Peer + " cannot reach each other",
-				Remedy: "Check the network between them, in both directions",
+				Remedy: checkNetwork("Check the network between them, in both directions", fault.Node, fault.Peer),
 			})
 		}
 	}
 }
 
 // standby reports nodes in standby, other than those that nodeSilent reports.
-var standby = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+var standby = eachNode(func(_ *view, node *api.NodeStatus, found func(finding)) {
 	if node.Standby && node.State != api.NodeSilent {
-		found(api.Alert{
-			Text:   "node " + node.Name + " is in standby and will not serve clients",
-			Remedy: "Run `holdfast unstandby " + node.Name + "` when you have finished",
+		found(finding{
+			Text: "node " + node.Name + " is in standby and will not serve clients",
+			Remedy: join(
+				run("Run ", holdfast("unstandby", node.Name)).when(api.IfFinished),
+				prose(" when you have finished"),
+			),
 		})
 	}
 })
 
 // certificateExpiring reports node certificates that are overdue for renewal. Once nodes reject
 // each other, the rules in trust.go take over.
-var certificateExpiring = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+var certificateExpiring = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	if node.Expires.IsZero() || node.State == api.NodeExpired || status.CutOff() {
 		return
 	}
 
 	remaining := node.Expires.Sub(likelyTime(status.Status))
 	if remaining < certificateMargin {
-		found(api.Alert{
+		found(finding{
 			Text: "the certificate of node " + node.Name + " expires on " + date(node.Expires) +
 				" and has not been renewed",
-			Remedy: "Make sure that the node is up and can reach a data node",
+			Remedy: join(
+				start("Make sure that the node is up", node.Name),
+				checkNetwork(" and can reach a data node", node.Name),
+			),
 		})
 	}
 })
 
 // maintenance reports that the cluster is in maintenance mode.
-func maintenance(status *view, found func(api.Alert)) {
+func maintenance(status *view, found func(finding)) {
 	if status.Maintenance != "" {
-		found(api.Alert{
-			Text:   "the cluster is in maintenance mode (" + status.Maintenance + ")",
-			Remedy: "Run `holdfast node maintenance off` when you have finished",
+		found(finding{
+			Text: "the cluster is in maintenance mode (" + status.Maintenance + ")",
+			Remedy: join(
+				run("Run ", holdfast("node", "maintenance", "off")).when(api.IfFinished),
+				prose(" when you have finished"),
+			),
 		})
 	}
 }
@@ -278,14 +319,17 @@ func (s *view) voters() (all, silent []string) {
 const codeNoQuorum = "no-quorum"
 
 // noQuorum reports that the cluster's Raft group has no leader or no majority.
-func noQuorum(status *view, found func(api.Alert)) {
+func noQuorum(status *view, found func(finding)) {
 	voters, silent := status.voters()
 	membersKnown := len(voters) > 0 && len(status.Nodes) > 0
 	if !membersKnown || status.isolated {
 		return
 	}
 
-	start := fmt.Sprintf("Make sure that %d of %s are up and connected", status.Quorum.Majority, api.List(voters))
+	gather := join(
+		start(fmt.Sprintf("Make sure that %d of %s are up", status.Quorum.Majority, api.List(voters)), voters...),
+		checkNetwork(" and connected", voters...),
+	)
 	oneOfThreeSilent := len(voters) == 3 && len(silent) == 1
 
 	switch {
@@ -294,26 +338,26 @@ func noQuorum(status *view, found func(api.Alert)) {
 		if len(status.Groups) > 0 {
 			others = "Until then, failover groups and their volumes are stopped"
 		}
-		found(api.Alert{
+		found(finding{
 			For:    status.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because too few nodes are up",
 			Remedy: status.startOrRecoverRemedy(silent),
-			Detail: start + ". " + others,
+			Detail: gather.text + ". " + others,
 		})
 	case status.ClusterLeader == "" && oneOfThreeSilent && status.hasWitnessBesides(silent[0]):
 		// A data node and a witness are a majority. If they elect no leader, that data node may be
 		// behind, and a witness cannot lead.
-		found(api.Alert{
+		found(finding{
 			For: status.Quorum.Leaderless,
 			Text: "the configuration cannot be changed because node " + silent[0] +
 				", which may have the latest changes, is not responding",
 			Remedy: status.startOrRecoverRemedy(silent),
 		})
 	case status.ClusterLeader == "":
-		found(api.Alert{
+		found(finding{
 			For:    status.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because the cluster has no leader",
-			Remedy: start,
+			Remedy: gather,
 		})
 	}
 }
@@ -326,12 +370,15 @@ func (s *view) hasWitnessBesides(name string) bool {
 // twoVoters reports a cluster with exactly two voters, unless it is a pair, which survives a
 // failure by fencing. Larger even numbers raise no alert, because such a cluster tolerates as many
 // failures as it would with one voter fewer.
-func twoVoters(status *view, found func(api.Alert)) {
+func twoVoters(status *view, found func(finding)) {
 	if voters, _ := status.voters(); len(voters) == 2 && !status.Quorum.Changing && !status.Quorum.Pair {
-		found(api.Alert{
+		found(finding{
 			Text: "only two nodes can vote (" + api.List(voters) +
 				"), so losing either blocks configuration changes and volume moves",
-			Remedy: "Add a third data node, or a witness if both are data nodes (`holdfast node add`)",
+			Remedy: join(
+				run("Add a third data node, or a witness if both are data nodes (", holdfast("node", "add")),
+				prose(")"),
+			).when(api.IfWanted),
 		})
 	}
 }
@@ -341,7 +388,7 @@ func twoVoters(status *view, found func(api.Alert)) {
 // is therefore also inferred if several nodes reject its certificate and none responds. The main
 // other cause of rejection is a wrong clock: the peer's if only one peer rejects this node, and
 // this node's if several do.
-func nodeRemoved(status *view, found func(api.Alert)) {
+func nodeRemoved(status *view, found func(finding)) {
 	// One rejection is enough for a node that knows that it is being removed.
 	refusers := len(status.unexplainedRefusers())
 	expected := refusers == 1 && status.self() != nil && status.self().Leaving
@@ -353,13 +400,18 @@ func nodeRemoved(status *view, found func(api.Alert)) {
 		return
 	}
 
-	remedy := "Stop it, and keep its data directory " + status.Data +
-		" until another node's status confirms the removal"
+	remedy := join(
+		stop("Stop it", status.Node),
+		query(", and keep its data directory "+status.Data+" until another node's status confirms the removal",
+			without(status.nodeNames(), status.Node)...),
+	)
 	if status.Revoked {
-		remedy = "Stop it and delete its data directory " + status.Data + " if you no longer need the data"
+		deleteData := other(" and delete its data directory "+status.Data+" if you no longer need the data",
+			status.Node)
+		remedy = join(stop("Stop it", status.Node), deleteData.when(api.IfWanted))
 	}
 
-	found(api.Alert{
+	found(finding{
 		Node:   status.Node,
 		Text:   "node " + status.Node + " was removed from the cluster or its certificate was revoked",
 		Remedy: remedy,

@@ -12,13 +12,13 @@ const mirrorGrace = time.Minute
 // failedJobAlert returns the alert for the error of a backup job or a mirror. If the newest backup
 // or mirrored snapshot is also too old, lateText is added to text. The delay results from the same
 // error, so it gets no alert of its own.
-func failedJobAlert(job *api.JobState, text, lateText, remedy string) api.Alert {
-	alert := api.Alert{
+func failedJobAlert(job *api.JobState, text, lateText string, advice remedy) finding {
+	alert := finding{
 		For:        job.FailingFor,
 		Text:       text,
 		Detail:     job.Error,
 		Cause:      job.Cause,
-		Remedy:     remedy,
+		Remedy:     advice,
 		NamesCause: true,
 	}
 	if job.Age > job.MaxAge {
@@ -29,17 +29,18 @@ func failedJobAlert(job *api.JobState, text, lateText, remedy string) api.Alert 
 }
 
 // backupFailed reports backup jobs whose last attempt has failed.
-func backupFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func backupFailed(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for _, backup := range volume.Backups {
 		if backup.Error == "" {
 			continue
 		}
 
 		text := " has failed"
-		remedy := fixCause + ", then run `holdfast backup run " + volume.Name + " " + backup.Name + "`"
+		backUp := holdfast("backup", "run", volume.Name, backup.Name)
+		remedy := join(other(fixCause), run(", then run ", backUp))
 		if backup.Damaged {
 			text = " has a damaged repository"
-			remedy = "Check its storage, then run `holdfast backup run " + volume.Name + " " + backup.Name + " --full`"
+			remedy = join(other("Check its storage"), run(", then run ", backUp.with("--full")))
 		}
 		found(failedJobAlert(&backup.JobState, "backup job "+backup.Name+text, "has no recent backup", remedy))
 	}
@@ -47,15 +48,19 @@ func backupFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 
 // backupOld reports backup jobs whose newest backup is too old. It leaves those with an error to
 // backupFailed.
-func backupOld(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func backupOld(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for _, backup := range volume.Backups {
-		remedy := "Run `holdfast backup run " + volume.Name + " " + backup.Name + "`"
+		remedy := run("Run ", holdfast("backup", "run", volume.Name, backup.Name))
 		if backup.Progress != "" {
-			remedy = "Wait for the running backup, whose progress `holdfast backup list` shows"
+			remedy = join(
+				wait("Wait for the running backup"),
+				run(", whose progress ", holdfast("backup", "list")),
+				prose(" shows"),
+			)
 		}
 
 		if backup.Age > backup.MaxAge && backup.Error == "" {
-			found(api.Alert{
+			found(finding{
 				For:    backup.Age - backup.MaxAge,
 				Text:   "backup job " + backup.Name + " has no recent backup",
 				Detail: newestText(&backup.JobState),
@@ -66,13 +71,13 @@ func backupOld(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 }
 
 // mirrorFailed reports mirrors whose transfers keep failing.
-func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for _, mirror := range volume.Mirrors {
 		text := " cannot send its changes"
-		remedy := fixCause + ", then run `holdfast mirror sync " + volume.Name + " " + shellWord(mirror.Export) + "`"
+		remedy := join(other(fixCause), run(", then run ", holdfast("mirror", "sync", volume.Name, mirror.Export)))
 		if mirror.ReadOnly {
 			text = " cannot receive changes"
-			remedy = fixCause + ", and the other cluster sends them within five minutes"
+			remedy = join(other(fixCause), wait(", and the other cluster sends them within five minutes"))
 		}
 
 		needsAttention := mirror.FailingFor >= mirrorGrace || mirror.Age > mirror.MaxAge
@@ -83,15 +88,17 @@ func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 }
 
 // mirrorLag reports mirrors that are too far behind. It leaves those with an error to mirrorFailed.
-func mirrorLag(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func mirrorLag(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for _, mirror := range volume.Mirrors {
 		if mirror.Age > mirror.MaxAge && mirror.Error == "" {
-			found(api.Alert{
+			found(finding{
 				For:    mirror.Age - mirror.MaxAge,
 				Text:   "the mirror of " + mirror.Export + " is lagging",
 				Detail: newestText(&mirror.JobState),
-				Remedy: "Check that the writable side is up, and that the network between the clusters keeps up with " +
-					"its changes",
+				Remedy: join(
+					other("Check that the writable side is up"),
+					other(", and that the network between the clusters keeps up with its changes"),
+				),
 			})
 		}
 	}

@@ -3,15 +3,15 @@ package alert
 import "holdfast/client/api"
 
 // groupUnpublished reports running failover groups whose address does not lead to their node.
-var groupUnpublished = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+var groupUnpublished = eachGroup(func(_ *view, group *api.GroupStatus, found func(finding)) {
 	for _, publication := range group.Publications {
 		if group.State == api.GroupRunning && !publication.Published {
-			found(api.Alert{
+			found(finding{
 				For: publication.For,
 				Text: "clients cannot reach failover group " + group.Name + " on node " + group.Node +
 					", because its address is not published",
 				Detail:     publication.String(),
-				Remedy:     fixCause + ", or try another node with `holdfast move " + group.Name + "`",
+				Remedy:     join(other(fixCause), moveRemedy(group.Name)),
 				NamesCause: true,
 			})
 		}
@@ -19,20 +19,20 @@ var groupUnpublished = eachGroup(func(_ *view, group *api.GroupStatus, found fun
 })
 
 // addressUnverified reports published addresses whose agent is failing.
-func addressUnverified(status *view, found func(api.Alert)) {
+func addressUnverified(status *view, found func(finding)) {
 	const risk = " cannot be verified, and may not follow a failover"
 
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
 		publication := volume.Publication
 		if publication != nil && publication.Published && publication.Problem != "" {
-			found(api.Alert{
+			found(finding{
 				Volume:     volume.Name,
 				Node:       volume.Leader,
 				For:        publication.For,
 				Text:       "the address of the volume" + risk,
 				Detail:     publication.String(),
-				Remedy:     fixCause,
+				Remedy:     other(fixCause),
 				NamesCause: true,
 			})
 		}
@@ -42,13 +42,13 @@ func addressUnverified(status *view, found func(api.Alert)) {
 		group := &status.Groups[i]
 		for _, publication := range group.Publications {
 			if publication.Published && publication.Problem != "" {
-				found(api.Alert{
+				found(finding{
 					Group:      group.Name,
 					Node:       group.Node,
 					For:        publication.For,
 					Text:       "the address of failover group " + group.Name + risk,
 					Detail:     publication.String(),
-					Remedy:     fixCause,
+					Remedy:     other(fixCause),
 					NamesCause: true,
 				})
 			}

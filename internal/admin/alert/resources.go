@@ -177,23 +177,26 @@ func evidenceText(usage *api.ResourceStatus) string {
 }
 
 // shortageRemedy returns the remedy for a node that has a scarce resource.
-func shortageRemedy(node *api.NodeStatus) string {
+func shortageRemedy(node *api.NodeStatus) remedy {
+	name := node.Name
 	usage := node.Resources
+	findLoad := run(", or find the load with ", holdfast("top"))
+
 	switch {
 	case usage.Scarce == api.ResourceMemory:
-		return "Give node " + node.Name + " more memory, or stop other programs there"
+		return checkLoad("Give node "+name+" more memory, or stop other programs there", name)
 	case usage.Scarce == api.ResourceDisk:
-		return "Give node " + node.Name + " a faster disk, or find the load with `holdfast top`"
+		return join(checkDisk("Give node "+name+" a faster disk", name), findLoad)
 	case usage.Scarce == api.ResourceNetwork:
-		return "Check the bandwidth and packet loss between node " + node.Name + " and the other nodes"
+		return checkNetwork("Check the bandwidth and packet loss between node "+name+" and the other nodes", name)
 	case usage.CPU.ThrottledPercent >= notablePercent:
-		return "Raise the CPU limit of node " + node.Name + ", or find the load with `holdfast top`"
+		return join(checkLoad("Raise the CPU limit of node "+name, name), findLoad)
 	case usage.CPU.StealPercent >= notablePercent:
-		return "Check the CPU credits of node " + node.Name + ", or move it to a less busy host"
+		return checkLoad("Check the CPU credits of node "+name+", or move it to a less busy host", name)
 	case usage.CPU.Pauses > 1:
-		return "Find what pauses node " + node.Name + ", such as snapshots of its machine, or give it more CPU"
+		return checkLoad("Find what pauses node "+name+", such as snapshots of its machine, or give it more CPU", name)
 	}
-	return "Give node " + node.Name + " more CPU, or stop other programs there"
+	return checkLoad("Give node "+name+" more CPU, or stop other programs there", name)
 }
 
 // scarceAt returns the scarce resource of the named node, or "".
@@ -261,8 +264,8 @@ func (s *view) isArtifact(fault *api.Fault) bool {
 
 // blameStarvedNode replaces the remedy of an alert about late answers if one of the nodes that
 // give or await them is starved. The remedy stays if one of them may be down or has a failed disk.
-func (s *view) blameStarvedNode(alert *api.Alert) {
-	involved := s.nodesInvolvedIn(alert)
+func (s *view) blameStarvedNode(code string, alert *finding) {
+	involved := s.nodesInvolvedIn(code, alert)
 	hasOtherCause := func(name string) bool {
 		node := s.NodeNamed(name)
 		if node == nil {
@@ -284,10 +287,10 @@ func (s *view) blameStarvedNode(alert *api.Alert) {
 }
 
 // nodesInvolvedIn lists the nodes whose delay could raise an alert, the most likely first.
-func (s *view) nodesInvolvedIn(alert *api.Alert) []string {
+func (s *view) nodesInvolvedIn(code string, alert *finding) []string {
 	volume := s.Volume(alert.Volume)
 	switch {
-	case alert.Code == codeLeaderUnseen:
+	case code == codeLeaderUnseen:
 		return []string{alert.Node, s.Node}
 	case volume != nil && alert.Node != "":
 		return []string{alert.Node, volume.Leader}
@@ -305,15 +308,18 @@ func keepsClientsWaiting(volume *api.VolumeStatus) bool {
 }
 
 // requestsSlow reports volumes that answer, but keep their clients waiting for seconds.
-var requestsSlow = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var requestsSlow = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if !keepsClientsWaiting(volume) || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
 	// The alert has no node, so that it stays the same when the leader changes.
-	alert := api.Alert{
-		Text:   "clients have repeatedly waited for up to " + longestWaitText(volume.LongWaits),
-		Remedy: "Find the load with `holdfast top`, and the cause with `journalctl -u holdfast -g slow` on its leader",
+	alert := finding{
+		Text: "clients have repeatedly waited for up to " + longestWaitText(volume.LongWaits),
+		Remedy: join(
+			run("Find the load with ", holdfast("top")),
+			other(", and the cause with `journalctl -u holdfast -g slow` on its leader", volume.Leader),
+		),
 	}
 	if node := status.bottleneck(volume); node != nil {
 		alert.Text += " while node " + node.Name + " is short of " + node.Resources.Scarce.Noun()
@@ -334,12 +340,12 @@ func longestWaitText(waits api.LongWaits) string {
 // severeShortage builds a rule for nodes that cannot keep time, or may be killed, for lack of a
 // resource. condition ends the alert's text.
 func severeShortage(resource api.Resource, condition string) findFunc {
-	return eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+	return eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 		if status.scarceAt(node.Name) != resource {
 			return
 		}
 		if usage := node.Resources; isSevere(usage) {
-			found(api.Alert{
+			found(finding{
 				Text:   "node " + node.Name + " " + condition,
 				Remedy: shortageRemedy(node),
 				Detail: usage.Evidence,

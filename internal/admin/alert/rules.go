@@ -122,8 +122,10 @@ var rules = []Rule{
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, AssumesPeerOff: true,
-		Text:    "node $node was alone before it restarted and is waiting for node $peer",
-		Remedy:  startOrConfirmRemedy("$peer"),
+		Text: "node $node was alone before it restarted and is waiting for node $peer",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return startOrConfirmRemedy(fault.Peer)
+		},
 		Message: "node X was alone before it restarted and is waiting for node Y",
 		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), " +
 			"a node that has just started does not know what happened while it was down",
@@ -145,8 +147,9 @@ var rules = []Rule{
 	{
 		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck, AssumesPeerOff: true,
 		Text: "node $node cannot fence node $peer, which is not responding",
-		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, " +
-			"run `holdfast node confirm-off $peer`",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(wait("Wait for a retry"), confirmOffRemedy("the machine", fault.Peer))
+		},
 		Detail:  "$detail",
 		Message: "node X cannot fence node Y, which is not responding",
 		Meaning: "the fencing device is not responding, for example because it lost power along with the machine",
@@ -238,16 +241,23 @@ var rules = []Rule{
 	},
 	{
 		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, DetectedByLeader: true,
-		Text:    "it has stopped serving its clients, but still has their address",
-		Remedy:  "Finish `holdfast switch undo` on the machine where the switch ran",
+		Text: "it has stopped serving its clients, but still has their address",
+		Remedy: func(_ string, _ *api.Fault) remedy {
+			return join(
+				run("Finish ", holdfast("switch", "undo")).when(api.IfWanted),
+				prose(" on the machine where the switch ran"),
+			)
+		},
 		Message: "volume V: it has stopped serving its clients, but still has their address",
 		Meaning: "the undo of a switch is running, or was interrupted",
 		Action:  "run `holdfast switch undo` again",
 	},
 	{
 		Code: "grace-period", Severity: api.SeverityAttention, Fault: api.FaultGrace, DetectedByLeader: true,
-		Text:    "new opens and locks may wait while the old server's clients reclaim theirs",
-		Remedy:  "Wait for the end of the grace period, which lasts up to $detail",
+		Text: "new opens and locks may wait while the old server's clients reclaim theirs",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return wait("Wait for the end of the grace period, which lasts up to " + fault.Detail)
+		},
 		Message: "volume V: new opens and locks may wait",
 		Meaning: "the volume has just taken over from another server. " +
 			"The grace period starts with the first request, and ends early once all known locks are reclaimed",
@@ -256,7 +266,7 @@ var rules = []Rule{
 	{
 		Code: codeShutOut, Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultShutOut,
 		Text:   "new clients cannot connect to $setting on node $node",
-		Remedy: fixCause, NamesCause: true,
+		Remedy: fixCauseOfFault, NamesCause: true,
 		Detail:  "$detail",
 		Message: "new clients cannot connect to X on node Y",
 		Meaning: "another program is using the port, the machine does not have the address, " +
@@ -315,8 +325,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "pair-alone", Severity: api.SeverityRisk, Fault: api.FaultPairAlone,
-		Text:    "node $node is running without node $peer",
-		Remedy:  "Bring node $peer back and let it catch up before you restart node $node",
+		Text: "node $node is running without node $peer",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(
+				start("Bring node "+fault.Peer+" back", fault.Peer),
+				wait(" and let it catch up before you restart node "+fault.Node),
+			)
+		},
 		Message: "node X is running without node Y",
 		Meaning: "the other node of the pair was fenced or stopped",
 		Action:  "bring Y back; it catches up automatically",
@@ -324,7 +339,7 @@ var rules = []Rule{
 	{
 		Code: "pair-unready", Severity: api.SeverityRisk, Fault: api.FaultPairUnready,
 		Text:   "node $node could not continue if node $peer failed",
-		Remedy: fixCause, NamesCause: true,
+		Remedy: fixCauseOfFault, NamesCause: true,
 		Detail:  "$detail",
 		Message: "node X could not continue if node Y failed",
 		Meaning: "X cannot use the fencing device or has not caught up yet",
@@ -346,8 +361,10 @@ var rules = []Rule{
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, Fault: api.FaultReturned,
-		Text:   "node $peer, which was removed by `holdfast recover`, is running again at $detail",
-		Remedy: "Stop holdfast there immediately, because it may be serving clients",
+		Text: "node $peer, which was removed by `holdfast recover`, is running again at $detail",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return stop("Stop holdfast there immediately, because it may be serving clients", fault.Peer)
+		},
 		Detail: "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), " +
 			"and rejoin it with an empty data directory",
 		Message: "node X, which was removed by `holdfast recover`, is running again",
@@ -414,8 +431,15 @@ var rules = []Rule{
 	},
 	{
 		Code: "foreign-address", Severity: api.SeverityAttention, Fault: api.FaultForeign, Benign: true,
-		Text:    "other nodes expect node $node at $detail, but its machine does not have that address",
-		Remedy:  "Assign that address to the machine, or run `holdfast node set $node --peer ADDRESS` there",
+		Text: "other nodes expect node $node at $detail, but its machine does not have that address",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			setPeer := holdfast("node", "set", fault.Node, "--peer", "ADDRESS").fillIn("ADDRESS")
+			return join(
+				checkNetwork("Assign that address to the machine", fault.Node),
+				run(", or run ", setPeer.on(fault.Node)).when(api.IfWanted),
+				prose(" there"),
+			)
+		},
 		Message: "other nodes expect node X at Y, but its machine does not have that address",
 		Meaning: "the machine's address has changed, or the node was set up with the wrong address. " +
 			"The other nodes can reach it only while it can connect to them",
@@ -424,8 +448,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "exhausted", Severity: api.SeverityAttention, Fault: api.FaultExhausted,
-		Text:    "node $node is out of file descriptors or kernel memory, so its storage is stalled",
-		Remedy:  "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+		Text: "node $node is out of file descriptors or kernel memory, so its storage is stalled",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(
+				other("Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max", fault.Node).when(api.IfWanted),
+				checkLoad(", or free memory", fault.Node),
+			)
+		},
 		Message: "node X is out of file descriptors or kernel memory",
 		Meaning: "its copies stall as they would on a slow disk, and other nodes take over its volumes. " +
 			"No data is damaged",
@@ -433,8 +462,10 @@ var rules = []Rule{
 	},
 	{
 		Code: codeDiskFull, Severity: api.SeverityAttention, Fault: api.FaultDiskFull,
-		Text:    "the disk of node $node is full, and its writes are waiting",
-		Remedy:  "Free space on it, or enlarge it",
+		Text: "the disk of node $node is full, and its writes are waiting",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return freeSpace("Free space on it, or enlarge it", fault.Node)
+		},
 		Detail:  "It holds $detail",
 		Message: "the disk of node X is full, and its writes are waiting",
 		Meaning: "another program has taken the last byte or inode, or a quota of the host refuses Holdfast's " +
@@ -449,8 +480,12 @@ var rules = []Rule{
 	},
 	{
 		Code: "disk-slow", Severity: api.SeverityAttention, Fault: api.FaultDiskSlow, Benign: true,
-		Text:    "the disk of node $node is slow (a write takes $detail)",
-		Remedy:  "Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
+		Text: "the disk of node $node is slow (a write takes $detail)",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return checkDisk(
+				"Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
+				fault.Node)
+		},
 		Message: "the disk of node X is slow",
 		Meaning: "each write takes 200 ms or more. Other nodes take over its volumes if they can. " +
 			"Clients are affected if too few other copies are faster",
@@ -464,8 +499,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "job-off", Severity: api.SeverityAttention, Fault: api.FaultJobOff,
-		Text:    "$setting has crashed twice, and is turned off on node $node",
-		Remedy:  "Run `holdfast doctor report` there, then delete $detail to turn it on again",
+		Text: "$setting has crashed twice, and is turned off on node $node",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(
+				run("Run ", holdfast("doctor", "report").on(fault.Node)),
+				other(" there, then delete "+fault.Detail+" to turn it on again", fault.Node),
+			)
+		},
 		Message: "X has crashed twice, and is turned off on node Y",
 		Meaning: "a background job, such as a backup or the scrub, has panicked or used up the node's memory twice. " +
 			"The volume is served without it",
@@ -474,8 +514,11 @@ var rules = []Rule{
 	},
 	{
 		Code: api.AlertCrowded, Severity: api.SeverityAttention, Fault: api.FaultCrowded, Benign: true,
-		Text:    "node $node has $detail, so failover may be slow",
-		Remedy:  "Spread the volumes over more nodes, or merge them into one volume with several exports",
+		Text: "node $node has $detail, so failover may be slow",
+		Remedy: func(_ string, _ *api.Fault) remedy {
+			return other("Spread the volumes over more nodes, or merge them into one volume with several exports").
+				when(api.IfWanted)
+		},
 		Message: "node X has N volumes, but can handle only M",
 		Meaning: "each volume uses some CPU time even when idle, and a failure creates work for all volumes at the " +
 			"same time, so clients may then wait a long time",
@@ -483,8 +526,11 @@ var rules = []Rule{
 	},
 	{
 		Code: "v3-locks-elsewhere", Severity: api.SeverityAttention, Fault: api.FaultLockers,
-		Text:    "the kernel of node $node runs its own copy of $detail for NFSv3, which breaks NFSv3 locking",
-		Remedy:  "Stop that machine's own NFSv3 mounts, NFS server and `rpc-statd`",
+		Text: "the kernel of node $node runs its own copy of $detail for NFSv3, which breaks NFSv3 locking",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return other("Stop that machine's own NFSv3 mounts, NFS server and `rpc-statd`", fault.Node).
+				when(api.IfWanted)
+		},
 		Detail:  "Locking is affected while this node is the leader. Mounts with `nolock` or version 4 are harmless",
 		Message: "the kernel of node X runs its own copy of the lock manager for NFSv3",
 		Meaning: "rpcbind is running there and lists one port per service. " +
@@ -502,8 +548,11 @@ var rules = []Rule{
 	},
 	{
 		Code: "clients-silent", Severity: api.SeverityAttention, Fault: api.FaultClientsSilent,
-		Text:    "it has left node $node because nothing arrived there from the clients at $detail",
-		Remedy:  "Check the firewalls and NAT gateways between those clients and node $node",
+		Text: "it has left node $node because nothing arrived there from the clients at $detail",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return checkNetwork("Check the firewalls and NAT gateways between those clients and node "+fault.Node,
+				fault.Node)
+		},
 		Message: "volume V: it has left node X because nothing arrived there from the clients at Y",
 		Meaning: "those machines respond, but their connections fell silent. The fault may be at either end. " +
 			"If they do not reach the next leader either, the alert ends after a minute, and X is no longer avoided",
@@ -516,16 +565,21 @@ var rules = []Rule{
 		Link:     true,
 		Benign:   true,
 		Text:     "large packets are being lost between nodes $node and $peer",
-		Remedy:   "Set the same MTU on their interfaces and on the switch between them",
-		Message:  "large packets are being lost between nodes X and Y",
-		Meaning:  "a switch or tunnel between them has a smaller MTU than their interfaces",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return checkNetwork("Set the same MTU on their interfaces and on the switch between them",
+				fault.Node, fault.Peer)
+		},
+		Message: "large packets are being lost between nodes X and Y",
+		Meaning: "a switch or tunnel between them has a smaller MTU than their interfaces",
 		Action: "set the same MTU on both nodes' interfaces and on the switch. " +
 			"`tracepath` finds the largest size that gets through",
 	},
 	{
 		Code: "packets-lost", Severity: api.SeverityAttention, Fault: api.FaultLossy, Link: true, Benign: true,
-		Text:    "$percent% of packets are being lost between nodes $node and $peer",
-		Remedy:  "Check the cable and the port counters (`ip -s link`)",
+		Text: "$percent% of packets are being lost between nodes $node and $peer",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return checkNetwork("Check the cable and the port counters (`ip -s link`)", fault.Node, fault.Peer)
+		},
 		Message: "N% of packets are being lost between nodes X and Y",
 		Meaning: "a cable or port is faulty, or a link is overloaded. Writes wait for retransmissions",
 		Action:  "check `ip -s link` on both nodes, and the switch's counters",
@@ -544,17 +598,24 @@ var rules = []Rule{
 		Link:     true,
 		Benign:   true,
 		Text:     "node $node reaches node $peer over only one of two links",
-		Remedy:   "Check both networks between them",
-		Detail:   "no response at $detail",
-		Message:  "node X reaches node Y over only one of two links",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return checkNetwork("Check both networks between them", fault.Node, fault.Peer)
+		},
+		Detail:  "no response at $detail",
+		Message: "node X reaches node Y over only one of two links",
 		Meaning: "the node has a second address, but one of its two addresses does not respond. " +
 			"The other link carries all traffic between them",
 		Action: "check the network to the reported address, and that the node listens on it",
 	},
 	{
 		Code: "names-unanswered", Severity: api.SeverityAttention, After: dnsGrace, Fault: api.FaultNames,
-		Text:    "the name server of node $node is not responding, so clients allowed by a new host name must wait",
-		Remedy:  "Check the name server, or allow clients by address",
+		Text: "the name server of node $node is not responding, so clients allowed by a new host name must wait",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(
+				other("Check the name server", fault.Node),
+				other(", or allow clients by address").when(api.IfWanted),
+			)
+		},
 		Message: "volume V: the name server of node X is not responding",
 		Meaning: "an export's client list contains host names, and their last known addresses are used. " +
 			"Clients whose access depends on a name that has never been resolved must wait. " +
@@ -573,8 +634,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, DetectedByLeader: true,
-		Text:    "$detail",
-		Remedy:  "Renew it with `holdfast volume keys set $name` or, for a client, `holdfast cert create NAME --nfs`",
+		Text: "$detail",
+		Remedy: func(name string, _ *api.Fault) remedy {
+			return join(
+				run("Renew it with ", holdfast("volume", "keys", "set", name)),
+				run(" or, for a client, ", holdfast("cert", "create", "NAME", "--nfs").fillIn("NAME")),
+			).when(api.IfWanted)
+		},
 		Detail:  "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
 		Message: "volume V: its TLS certificate expires on DATE",
 		Meaning: "the certificate that you gave the volume, or that of a connected client, " +
@@ -591,8 +657,13 @@ var rules = []Rule{
 		Fault:            api.FaultUnknownHosts,
 		DetectedByLeader: true,
 		Text:             "its exports allow $detail, but node $node cannot resolve that name",
-		Remedy:           "Check the client lists (`holdfast export list $name`) and the name server",
-		Message:          "volume V: its exports allow X, but node Y cannot resolve that name",
+		Remedy: func(name string, fault *api.Fault) remedy {
+			return join(
+				run("Check the client lists (", holdfast("export", "list", name)),
+				other(") and the name server", fault.Node),
+			)
+		},
+		Message: "volume V: its exports allow X, but node Y cannot resolve that name",
 		Meaning: "a client list contains a host name that does not exist or cannot be resolved on that node. " +
 			"The name matches no client, and while the name server is failing, clients whose access might depend on " +
 			"the name must wait",
@@ -601,10 +672,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "client-path", Severity: api.SeverityAttention, Fault: api.FaultClientPath, DetectedByLeader: true,
-		Text:   "clients may stall because their traffic to node $node is being lost",
-		Remedy: fixCause + ", or try another node with `holdfast move $name`", NamesCause: true,
-		Detail:  "$detail",
-		Message: "volume V: clients may stall",
+		Text: "clients may stall because their traffic to node $node is being lost",
+		Remedy: func(name string, fault *api.Fault) remedy {
+			return join(other(fixCause, fault.Node), moveRemedy(name))
+		},
+		NamesCause: true,
+		Detail:     "$detail",
+		Message:    "volume V: clients may stall",
 		Meaning: "a firewall, a missing route, a wrong MTU or packet loss is affecting clients, " +
 			"although other nodes may get responses. Another node takes over if it has better connectivity",
 		Action: "check the leader's firewall, routes, MTU and switch port, " +
@@ -613,7 +687,7 @@ var rules = []Rule{
 	{
 		Code: "not-in-effect", Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultNotInEffect,
 		Text:   "$setting is not in effect$where",
-		Remedy: fixCause, NamesCause: true,
+		Remedy: fixCauseOfFault, NamesCause: true,
 		Detail:  "$detail",
 		Message: "X is not in effect",
 		Meaning: "the setting was accepted but cannot be applied, for example because an export's path is a " +
@@ -628,8 +702,10 @@ var rules = []Rule{
 		DetectedByLeader: true,
 		Text: "its leader, node $node, cannot reach $detail (`--must-answer`), " +
 			"and neither can any other node",
-		Remedy: "Check that the host is up, " +
-			"or choose another with `holdfast volume set $name --must-answer IP`",
+		Remedy: func(name string, _ *api.Fault) remedy {
+			choose := holdfast("volume", "set", name, "--must-answer", "IP").fillIn("IP")
+			return join(other("Check that the host is up"), run(", or choose another with ", choose).when(api.IfWanted))
+		},
 		Message: "volume V: its leader, node X, cannot reach Y",
 		Meaning: "an address given with `--must-answer` is not responding, so it cannot be used to choose the node " +
 			"that clients can reach",
@@ -713,8 +789,13 @@ var rules = []Rule{
 	{
 		Code: codeNoSpace, Severity: api.SeverityAttention, Fault: api.FaultNoSpace, Benign: true,
 		Text: "node $node has too little disk space for a copy",
-		Remedy: "Free space there, enlarge its disk, or place the copy on another node " +
-			"(`holdfast volume set $name --nodes NAMES`)",
+		Remedy: func(name string, fault *api.Fault) remedy {
+			return join(
+				freeSpace("Free space there, enlarge its disk", fault.Node),
+				run(", or place the copy on another node (", placeCommand(name)).when(api.IfWanted),
+				prose(")"),
+			)
+		},
 		Detail:  "$detail",
 		Message: "volume V: node X has too little disk space for a copy",
 		Meaning: "the node's disk is too small or too full for the copy assigned to it",
@@ -840,11 +921,14 @@ var rules = []Rule{
 	},
 	{
 		Code: "notify-failed", Severity: api.SeverityAttention, Fault: api.FaultNotify, Benign: true,
-		Text:   "notifications cannot be delivered to channel $setting",
-		Remedy: fixCause + ", then run `holdfast alert test $setting`", NamesCause: true,
-		Detail:  "$detail",
-		Message: "notifications cannot be delivered to channel X",
-		Meaning: "three attempts in a row have failed. They continue, at least every five minutes",
+		Text: "notifications cannot be delivered to channel $setting",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(other(fixCause), run(", then run ", holdfast("alert", "test", fault.Setting)))
+		},
+		NamesCause: true,
+		Detail:     "$detail",
+		Message:    "notifications cannot be delivered to channel X",
+		Meaning:    "three attempts in a row have failed. They continue, at least every five minutes",
 		Action: "run `holdfast alert test`, which shows the reason for each node, " +
 			"and [correct the channel](../how-to/monitor.md#get-notified-of-alerts)",
 	},
@@ -929,8 +1013,14 @@ var rules = []Rule{
 	},
 	{
 		Code: "stray-volumes", Severity: api.SeverityAttention, Fault: api.FaultStray, Benign: true,
-		Text:   "unknown volumes were found on a failover group's storage on node $node",
-		Remedy: "Retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete them",
+		Text: "unknown volumes were found on a failover group's storage on node $node",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			release := holdfast("volume", "release", "NAME", "TO", "--from", "DIR").fillIn("NAME", "TO", "DIR")
+			return join(
+				run("Retrieve their files with ", release.on(fault.Node)),
+				other(", or delete them", fault.Node),
+			).when(api.IfWanted)
+		},
 		Detail: "$detail. To retrieve their files, stop the group, mount its disk, " +
 			"and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
 		Message: "unknown volumes were found on a failover group's storage on node X",
@@ -941,18 +1031,25 @@ var rules = []Rule{
 	},
 	{
 		Code: "leftover-files", Severity: api.SeverityAttention, Fault: api.FaultLeftover, Benign: true,
-		Text:   "node $node cannot clean up the files of a deleted or released volume",
-		Remedy: fixCause + ", then repeat any pending `holdfast volume release VOLUME DIR`", NamesCause: true,
-		Detail:  "$detail",
-		Message: "node X cannot clean up the files of a deleted or released volume",
-		Meaning: "their directory on a group's storage cannot be moved. The node keeps retrying",
-		Action:  "fix the reported cause, then repeat any pending `holdfast volume release VOLUME DIR`",
+		Text: "node $node cannot clean up the files of a deleted or released volume",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			release := holdfast("volume", "release", "VOLUME", "DIR").fillIn("VOLUME", "DIR")
+			return join(other(fixCause, fault.Node), run(", then repeat any pending ", release).when(api.IfWanted))
+		},
+		NamesCause: true,
+		Detail:     "$detail",
+		Message:    "node X cannot clean up the files of a deleted or released volume",
+		Meaning:    "their directory on a group's storage cannot be moved. The node keeps retrying",
+		Action:     "fix the reported cause, then repeat any pending `holdfast volume release VOLUME DIR`",
 	},
 	{
 		Code: "copies-kept", Severity: api.SeverityAttention, Fault: api.FaultKept, Benign: true,
 		Text: "node $node has unused old copies in $detail",
-		Remedy: "Delete the contents of that directory once `holdfast volume check VOLUME` has passed and no " +
-			"file is missing",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			check := run(" once ", holdfast("volume", "check", "VOLUME").fillIn("VOLUME"))
+			deletion := ask(api.ActionDeleteKept, "Delete the contents of that directory", fault.Node)
+			return join(deletion.when(api.IfWanted).after(check), prose(" has passed and no file is missing"))
+		},
 		Message: "node X has unused old copies",
 		Meaning: "a copy was rebuilt, or a volume was recovered without it. " +
 			"The old files are kept in case that was a mistake",

@@ -23,9 +23,9 @@ const (
 // lacks the most bytes, and the nodes that are short of space for any of the volumes. It must set
 // the alert's Text and Remedy, and eachDisk adds the volumes' names.
 func eachDisk(
-	shortNodes func(*api.VolumeStatus) []string, describe func(volume *api.VolumeStatus, nodes []string) api.Alert,
+	shortNodes func(*api.VolumeStatus) []string, describe func(volume *api.VolumeStatus, nodes []string) finding,
 ) findFunc {
-	return func(status *view, found func(api.Alert)) {
+	return func(status *view, found func(finding)) {
 		for _, volumes := range status.shortVolumesByDisks(shortNodes) {
 			var names, nodes []string
 			for _, volume := range volumes {
@@ -53,7 +53,7 @@ func eachDisk(
 				// inodes or metadata.
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
-			alert = withStalledClone(alert, volumes)
+			alert = withStalledClone(alert, volumes, nodes)
 
 			if len(names) == 1 {
 				alert.Volume = names[0]
@@ -111,10 +111,10 @@ func lacks(volume *api.VolumeStatus) uint64 {
 }
 
 // fastPartAlert describes the full or nearly full fast parts of the given nodes.
-func fastPartAlert(volume *api.VolumeStatus, nodes []string) api.Alert {
+func fastPartAlert(volume *api.VolumeStatus, nodes []string) finding {
 	fast := volume.Space.Fast
 	lacking := humanize.IBytes(fast.Lacks())
-	alert := api.Alert{
+	alert := finding{
 		Text: "the fast part of the disk of node " + fast.Node + " is nearly full",
 		Detail: fmt.Sprintf("Node %s has %s free there, and the reserve is %s. The metadata and smallest files of "+
 			"volume %s take %s. Removing many small files, and the snapshots that have them, frees space there; "+
@@ -133,7 +133,7 @@ func fastPartAlert(volume *api.VolumeStatus, nodes []string) api.Alert {
 		alert.Text = "clients cannot write because " + parts + plural(nodes, " is", " are") + " full"
 	}
 
-	alert.Remedy = "Free " + lacking + " on the fast part of " + storageText(volume) + ", or enlarge it"
+	alert.Remedy = freeSpace("Free "+lacking+" on the fast part of "+storageText(volume)+", or enlarge it", nodes...)
 	alert.Detail += ". To move everything to the large disk, remove `fast` from the node's file and restart it"
 	if volume.Space.FreeBytes < volume.Space.ReserveBytes {
 		alert.Detail += ". The disk with the file data is full too, on node " + volume.Space.Node
@@ -160,8 +160,8 @@ func fullNodes(volume *api.VolumeStatus) []string {
 	return volume.Space.LowNodes
 }
 
-// freeSpaceRemedy returns the advice for a lack of disk space.
-func freeSpaceRemedy(volume *api.VolumeStatus) string {
+// freeSpaceRemedy returns the advice for a lack of disk space on the nodes.
+func freeSpaceRemedy(volume *api.VolumeStatus, nodes []string) remedy {
 	const (
 		mib             = 1 << 20
 		maxSuggestedMiB = 1024
@@ -174,25 +174,24 @@ func freeSpaceRemedy(volume *api.VolumeStatus) string {
 	smallerReserveFits := space.FreeBytes >= 8*uint64(config.MinReserve)
 	if mostlyReserve && smallerReserveFits {
 		suggestedMiB := min(space.FreeBytes/3/mib, maxSuggestedMiB)
-		return fmt.Sprintf(
-			"Lower the reserve, which takes most of the disk, with `holdfast volume set %s --reserve %dMiB`",
-			volume.Name, suggestedMiB)
+		lower := holdfast("volume", "set", volume.Name, "--reserve", fmt.Sprintf("%dMiB", suggestedMiB))
+		return run("Lower the reserve, which takes most of the disk, with ", lower).when(api.IfWanted)
 	}
 
-	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + storageText(volume) +
-		", without touching Holdfast's own files, or enlarge it"
+	return freeSpace("Free "+humanize.IBytes(volume.Space.Lacks())+" on the file system of "+storageText(volume)+
+		", without touching Holdfast's own files, or enlarge it", nodes...)
 }
 
 // volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
-var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
+var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) finding {
 	if shortFastPart(volume) != nil {
 		return fastPartAlert(volume, nodes)
 	}
 
 	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
-	alert := api.Alert{
+	alert := finding{
 		Text:   "clients cannot write because " + disks + plural(nodes, " is", " are") + " full",
-		Remedy: freeSpaceRemedy(volume),
+		Remedy: freeSpaceRemedy(volume, nodes),
 		Detail: fmt.Sprintf("Node %s has %s free, and the reserve is %s. Volume %s uses %s, and `du -x` shows the rest",
 			volume.Space.Node, humanize.IBytes(volume.Space.FreeBytes), humanize.IBytes(volume.Space.ReserveBytes),
 			volume.Name, humanize.IBytes(volume.UsedBytes)),
@@ -201,8 +200,11 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 	if few := volume.Space.FewInodes; len(few) > 0 {
 		alert.Text = "clients cannot write because node " + few[0] + " is low on inodes"
 		alert.Detail = "Each file over 4 KiB may need an inode"
-		alert.Remedy = "Remove files, or move " + storageText(volume) +
-			" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
+		alert.Remedy = join(
+			other("Remove files").when(api.IfWanted),
+			freeSpace(", or move "+storageText(volume)+
+				" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)", few...),
+		)
 	}
 	if volume.Space.Exhausted {
 		alert.Detail += ". " + exhaustedDetail
@@ -233,38 +235,44 @@ func nearlyFullNodes(volume *api.VolumeStatus) []string {
 }
 
 // nearlyFull reports volumes whose disks will soon be full.
-var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
+var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, nodes []string) finding {
 	if shortFastPart(volume) != nil {
 		return fastPartAlert(volume, nodes)
 	}
 
 	space := &volume.Space
 	writable := space.FreeBytes - min(space.FreeBytes, space.ReserveBytes)
-	return api.Alert{
+	return finding{
 		Text: fmt.Sprintf("the disk of node %s is nearly full, so clients can write only %s more",
 			space.Node, humanize.IBytes(writable)),
-		Remedy: freeSpaceRemedy(volume),
+		Remedy: freeSpaceRemedy(volume, nodes),
 	}
 })
 
 // sizeLimit reports volumes that have nearly reached their configured size.
-var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	excess := api.OverWarning(volume.UsedBytes, volume.SizeBytes)
 	if !volume.Serving || excess == 0 {
 		return
 	}
 
 	used := api.Usage{Bytes: volume.UsedBytes}.Fraction(api.Usage{Bytes: volume.SizeBytes})
-	alert := api.Alert{
+	alert := finding{
 		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
-		Remedy: "Remove files, or raise the limit with `holdfast volume set " + volume.Name + " --size SIZE`",
+		Remedy: sizeRemedy(volume),
 	}
 	found(withReclaim(alert, excess, volume))
 })
 
+// sizeRemedy returns the remedy for a volume that is close to its configured size.
+func sizeRemedy(volume *api.VolumeStatus) remedy {
+	resize := holdfast("volume", "set", volume.Name, "--size", "SIZE").fillIn("SIZE")
+	return join(other("Remove files"), run(", or raise the limit with ", resize)).when(api.IfWanted)
+}
+
 // withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could
 // free at least lacking bytes that way. The alert must already have a remedy.
-func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.Alert {
+func withReclaim(alert finding, lacking uint64, volumes ...*api.VolumeStatus) finding {
 	snapshots := 0
 	for _, volume := range volumes {
 		if volume.Datasets == nil {
@@ -278,18 +286,21 @@ func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) 
 		}
 
 		noun := "snapshot"
-		var olderFlag, extent string
+		deletion := holdfast("snapshot", "delete", volume.Name, reclaim.Path, reclaim.Name)
+		var extent string
 		if reclaim.Older > 0 {
 			noun = "snapshots"
-			olderFlag = " --older"
+			deletion = deletion.with("--older")
 			extent = fmt.Sprintf(", which deletes %d snapshots", reclaim.Older+1)
 		}
 
 		// The former remedy moves into the detail, in the middle of a sentence.
-		alternative := strings.ToLower(alert.Remedy[:1]) + alert.Remedy[1:]
+		alternative := strings.ToLower(alert.Remedy.text[:1]) + alert.Remedy.text[1:]
 		alert.Detail = sentences("To keep the "+noun+": "+alternative, alert.Detail)
-		alert.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`",
-			humanize.IBytes(reclaim.Bytes), volume.Name, shellWord(reclaim.Path), reclaim.Name, olderFlag) + extent
+		alert.Remedy = join(
+			run("Free "+humanize.IBytes(reclaim.Bytes)+" or more with ", deletion).when(api.IfWanted),
+			prose(extent),
+		)
 		return alert
 	}
 
@@ -300,8 +311,8 @@ func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) 
 }
 
 // withStalledClone changes an alert's remedy if one of the volumes has a clone that is stalled on
-// the full disk. That clone would resume and use the space that the administrator frees.
-func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
+// the full disk of the nodes. That clone would resume and use the space that is freed.
+func withStalledClone(alert finding, volumes []*api.VolumeStatus, nodes []string) finding {
 	for _, volume := range volumes {
 		if !volume.Space.Full || volume.Datasets == nil {
 			continue
@@ -309,8 +320,10 @@ func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
 
 		for _, trouble := range volume.Datasets.Stalled {
 			if trouble.Fields.Transfer == cause.Clone && causedByFullDisk(trouble.Cause) {
-				alert.Remedy = "Make room for the unfinished clone, or discard it with " +
-					discardCommand(volume, trouble.Path)
+				alert.Remedy = join(
+					freeSpace("Make room for the unfinished clone", nodes...),
+					discardRemedy(volume, trouble.Path),
+				)
 			}
 		}
 	}

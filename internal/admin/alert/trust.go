@@ -30,8 +30,13 @@ func futureEventTime(status *view) time.Time {
 
 // expiredRemedy returns the remedy for a node's expired certificate. Only a witness is unable to
 // renew its certificate after a long absence.
-func expiredRemedy(status *view, node *api.NodeStatus) string {
-	const compare = "Compare the clocks (`date`) and, if they agree, "
+func expiredRemedy(status *view, node *api.NodeStatus) remedy {
+	// Either the node's clock may be wrong, or that of a node which rejects its certificate.
+	clocks := []string{node.Name, status.Node}
+	if node.State == api.NodeSelf {
+		clocks = append(clocks, status.nodesIn(api.NodeRefuses)...)
+	}
+	compare := setClock("Compare the clocks (`date`) and, if they agree, ", clocks...)
 
 	// Replacing a node is not advised on the evidence of one clock, which may be wrong. Other nodes
 	// must reject the certificate too, which shows in their lack of contact with its node.
@@ -41,9 +46,10 @@ func expiredRemedy(status *view, node *api.NodeStatus) string {
 	}
 
 	if isWitness(node) && othersReject {
-		return compare + "run `holdfast node replace " + node.Name + "`"
+		return join(compare, run("run ", holdfast("node", "replace", node.Name)).when(api.IfPersists))
 	}
-	return compare + "check the log of node " + node.Name + " for why renewal failed"
+	checkLog := other("check the log of node "+node.Name+" for why renewal failed", node.Name)
+	return join(compare, checkLog.when(api.IfPersists))
 }
 
 // suspectsClock reports whether this node's clock is probably wrong, which would explain the other
@@ -61,28 +67,31 @@ func suspectsClock(status *view) bool {
 }
 
 // clockWrong reports that the queried node is cut off because its own clock is behind or ahead.
-func clockWrong(status *view, found func(api.Alert)) {
+func clockWrong(status *view, found func(finding)) {
 	if !suspectsClock(status) {
 		return
 	}
 
 	reading := date(status.Time)
 	if newest := futureEventTime(status); !newest.IsZero() {
-		found(api.Alert{
+		found(finding{
 			Node:   status.Node,
 			Text:   "this node's clock is wrong (it reads " + reading + ")",
 			Detail: "The cluster's latest event was at " + date(newest),
-			Remedy: "If the clock does not correct itself shortly, set it (`timedatectl`)",
+			Remedy: join(
+				wait("If the clock does not correct itself shortly"),
+				setClock(", set it (`timedatectl`)", status.Node).when(api.IfPersists),
+			),
 		})
 		return
 	}
 
-	found(api.Alert{
+	found(finding{
 		Node: status.Node,
 		Text: "this node's clock is probably wrong (it reads " + reading + ")",
 		Detail: "The certificates of nodes " + api.List(status.nodesIn(api.NodeExpired)) +
 			" appear to have expired",
-		Remedy: "Compare it with the other nodes' clocks (`date`) and set it (`timedatectl`)",
+		Remedy: setClock("Compare it with the other nodes' clocks (`date`) and set it (`timedatectl`)", status.Node),
 	})
 }
 
@@ -97,14 +106,14 @@ func certSeverity(status *view) api.Severity {
 
 // ownCertificateExpired reports that other nodes reject the queried node, whose certificate has
 // expired. If its clock is suspect, clockWrong reports that instead.
-func ownCertificateExpired(status *view, found func(api.Alert)) {
+func ownCertificateExpired(status *view, found func(finding)) {
 	own := status.self()
 	refusers := status.nodesIn(api.NodeRefuses)
 	if suspectsClock(status) || len(refusers) == 0 || !certExpired(status, own) {
 		return
 	}
 
-	found(api.Alert{
+	found(finding{
 		Node: own.Name, Severity: certSeverity(status),
 		Text:   "this node's certificate expired on " + date(own.Expires),
 		Detail: "Its clock reads " + date(status.Time) + ", and it is rejected by " + api.List(refusers),
@@ -113,7 +122,7 @@ func ownCertificateExpired(status *view, found func(api.Alert)) {
 }
 
 // peerCertificateExpired reports other nodes' expired certificates.
-var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	if suspectsClock(status) || node.State != api.NodeExpired {
 		return
 	}
@@ -124,7 +133,7 @@ var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, f
 		when = "expired on " + date(node.Expires)
 	}
 
-	found(api.Alert{
+	found(finding{
 		Severity: certSeverity(status), Remedy: expiredRemedy(status, node),
 		Text:   "the certificate of node " + node.Name + " " + when,
 		Detail: "This node's clock reads " + date(status.Time) + ", so this node does not connect to it",
@@ -163,17 +172,17 @@ func (s *view) unexplainedRefusers() []string {
 
 // clockRefusal returns the alert about a node that rejects the queried node's certificate as
 // expired, because their clocks differ.
-func clockRefusal(status *view, node *api.NodeStatus) api.Alert {
-	remedy := "Set the clock that is wrong (`timedatectl`)"
+func clockRefusal(status *view, node *api.NodeStatus) finding {
+	remedy := setClock("Set the clock that is wrong (`timedatectl`)", status.Node, node.Name)
 
 	// If most nodes accept this node's certificate, the wrong clock is that of the other node.
 	accepting := len(status.nodesIn(api.NodeAnswers)) + 1 // including this node
 	hasMajority := accepting > len(status.Nodes)/2
 	if hasMajority {
-		remedy = "Set the clock of node " + node.Name + " (`timedatectl`)"
+		remedy = setClock("Set the clock of node "+node.Name+" (`timedatectl`)", node.Name)
 	}
 
-	return api.Alert{
+	return finding{
 		Severity: certSeverity(status),
 		Text: "node " + node.Name + " rejects this node's certificate, because its clock reads " +
 			date(status.Time.Add(*node.ClockOffset)),
@@ -185,7 +194,7 @@ func clockRefusal(status *view, node *api.NodeStatus) api.Alert {
 
 // certificateRefused reports nodes that reject the queried node's certificate, unless clockWrong or
 // ownCertificateExpired explains that.
-var certificateRefused = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+var certificateRefused = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	if suspectsClock(status) || node.State != api.NodeRefuses || certExpired(status, status.self()) {
 		return
 	}
@@ -194,11 +203,14 @@ var certificateRefused = eachNode(func(status *view, node *api.NodeStatus, found
 		return
 	}
 
-	found(api.Alert{
+	found(finding{
 		Severity: certSeverity(status),
 		Text:     "node " + node.Name + " rejects this node's certificate, so this node may have been removed",
-		Remedy: "If `holdfast status` on node " + node.Name +
-			" does not list this node, stop holdfast here immediately",
+		Remedy: join(
+			run("If ", holdfast("status").on(node.Name)),
+			prose(" on node "+node.Name+" does not list this node"),
+			stop(", stop holdfast here immediately", status.Node).when(api.IfRemoved),
+		),
 		Detail: "`holdfast recover` removes nodes without notifying them. " +
 			"If this node is still listed, compare the two clocks (`date`)",
 	})

@@ -15,11 +15,11 @@ import (
 )
 
 // eachVolume builds a rule that applies a check to every volume.
-func eachVolume(check func(status *view, volume *api.VolumeStatus, found func(api.Alert))) findFunc {
-	return func(status *view, found func(api.Alert)) {
+func eachVolume(check func(status *view, volume *api.VolumeStatus, found func(finding))) findFunc {
+	return func(status *view, found func(finding)) {
 		for i := range status.Volumes {
 			volume := &status.Volumes[i]
-			check(status, volume, func(alert api.Alert) {
+			check(status, volume, func(alert finding) {
 				alert.Volume = volume.Name
 				found(alert)
 			})
@@ -28,8 +28,8 @@ func eachVolume(check func(status *view, volume *api.VolumeStatus, found func(ap
 }
 
 // eachFault builds a rule for one kind of replica fault.
-func eachFault(kind api.FaultKind, describe func(volume *api.VolumeStatus, fault *api.Fault) api.Alert) findFunc {
-	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+func eachFault(kind api.FaultKind, describe func(volume *api.VolumeStatus, fault *api.Fault) finding) findFunc {
+	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 		for i := range volume.Faults {
 			if fault := &volume.Faults[i]; fault.Kind == kind {
 				alert := describe(volume, fault)
@@ -67,8 +67,21 @@ func severity(volume *api.VolumeStatus) api.Severity {
 }
 
 // repairCommand returns the command that rebuilds a replica.
-func repairCommand(volume *api.VolumeStatus, node string) string {
-	return "`holdfast volume check " + volume.Name + " --repair --wrong " + node + "`"
+func repairCommand(volume *api.VolumeStatus, node string) command {
+	return holdfast("volume", "check", volume.Name, "--repair", "--wrong", node)
+}
+
+// placeCommand returns the command that chooses the nodes of the named volume.
+func placeCommand(volume string) command {
+	return holdfast("volume", "set", volume, "--nodes", "NAMES").fillIn("NAMES")
+}
+
+// dataMembers lists the members of a volume that are not witnesses.
+func (s *view) dataMembers(volume *api.VolumeStatus) []string {
+	return slices.DeleteFunc(slices.Clone(volume.Members), func(name string) bool {
+		node := s.NodeNamed(name)
+		return node != nil && isWitness(node)
+	})
 }
 
 // recoveryAdvice returns the advice for the permanent loss of most replicas, or "" if there is no
@@ -87,17 +100,20 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 }
 
 // startMembersRemedy returns the remedy for a volume that has too few nodes.
-func (s *view) startMembersRemedy(volume *api.VolumeStatus) string {
+func (s *view) startMembersRemedy(volume *api.VolumeStatus) remedy {
 	if silent := s.silentAmong(volume.Members); len(silent) > 0 {
 		return s.startRemedy(silent)
 	}
-	if remedy := s.failedDiskRemedy(volume, volume.Members...); remedy != "" {
+	if remedy, failed := s.failedDiskRemedy(volume, volume.Members...); failed {
 		return remedy
 	}
 	if len(volume.Members) == 1 {
-		return "Check the disk and the log of node " + volume.Members[0]
+		return checkDisk("Check the disk and the log of node "+volume.Members[0], volume.Members[0])
 	}
-	return "Check that " + api.List(volume.Members) + " are up and can reach each other"
+	return join(
+		start("Check that "+api.List(volume.Members)+" are up", volume.Members...),
+		checkNetwork(" and can reach each other", volume.Members...),
+	)
 }
 
 // unreachableCopies returns the volume's data nodes if all of them are unresponsive, and nil
@@ -118,27 +134,30 @@ func (s *view) unreachableCopies(volume *api.VolumeStatus) []string {
 }
 
 // filesGone reports volumes that are not being served while the files of some copies are missing.
-var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
 	if !isUnserved(volume) || len(gone) == 0 {
 		return
 	}
 
 	if 2*len(gone) > len(volume.Members) {
-		found(api.Alert{
+		found(finding{
 			For: volume.UnservedFor,
 			Text: "the files of most copies are missing (on " + api.List(gone) +
 				"), so the volume is not being served",
-			Remedy: fmt.Sprintf(
-				"Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again",
-				volume.ID),
+			Remedy: join(
+				stop("Stop holdfast there", gone...),
+				checkDisk(fmt.Sprintf(", remount or move back volumes/v-%d in the data directories", volume.ID),
+					gone...),
+				start(", and start it again", gone...),
+			),
 			Detail: "A majority of " + api.List(volume.Members) + " must have their files. " +
 				"If the files no longer exist, see \"The majority is lost\" in the manual",
 		})
 		return
 	}
 
-	found(api.Alert{
+	found(finding{
 		For:    volume.UnservedFor,
 		Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
 		Remedy: status.startMembersRemedy(volume), Detail: recoveryAdvice(status, volume),
@@ -177,16 +196,16 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 }
 
 // latestDataUnreachable reports volumes that wait for the one node that may have their latest data.
-var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	awaited := awaitedDataNode(status, volume)
 	if !isUnserved(volume) || awaited == nil || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
-	alert := api.Alert{
+	alert := finding{
 		Node: awaited.Name, For: volume.UnservedFor,
 		Text:   "it is not being served because only node " + awaited.Name + " may have the latest data",
-		Remedy: "Fix the certificate problem that makes that node unreachable",
+		Remedy: other("Fix the certificate problem that makes that node unreachable", awaited.Name),
 	}
 	if awaited.State == api.NodeSilent {
 		alert.Remedy = status.startRemedy([]string{awaited.Name})
@@ -197,12 +216,12 @@ var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStat
 
 // volumeDown reports volumes that are not being served, unless an earlier rule has given a more
 // specific reason. An isolated node cannot know whether they are.
-var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if !isUnserved(volume) || status.isolated || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
-	alert := api.Alert{
+	alert := finding{
 		For:    volume.UnservedFor,
 		Text:   "it is not being served and its clients are waiting",
 		Remedy: status.startMembersRemedy(volume), Detail: recoveryAdvice(status, volume),
@@ -219,39 +238,46 @@ var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 
 // volumeTakeover reports volumes that have been unserved too briefly for volumeDown, as during an
 // election.
-var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if isUnserved(volume) && !status.isolated && !status.hasAlert(volume.Name, api.SeverityDown) {
-		found(api.Alert{
+		found(finding{
 			For:    volume.UnservedFor,
 			Text:   "its leader is changing, so clients are briefly paused",
-			Remedy: "Check again shortly",
+			Remedy: wait("Check again shortly"),
 		})
 	}
 })
 
 // leaderUnreachable reports volumes that have a leader from which the queried node got no status.
-var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if volume.Safety == api.SafetyUnknown && !isUnserved(volume) && !status.isolated {
-		found(api.Alert{
-			Node:   volume.Leader,
-			Text:   "this node cannot reach its leader, node " + volume.Leader,
-			Remedy: "Query another node, and check the network between nodes " + status.Node + " and " + volume.Leader,
+		found(finding{
+			Node: volume.Leader,
+			Text: "this node cannot reach its leader, node " + volume.Leader,
+			Remedy: join(
+				query("Query another node", without(status.nodeNames(), status.Node)...),
+				checkNetwork(", and check the network between nodes "+status.Node+" and "+volume.Leader,
+					status.Node, volume.Leader),
+			),
 		})
 	}
 })
 
 // requestsWait reports volumes whose leader has stopped answering requests.
-var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	if volume.WaitingFor <= 0 {
 		return
 	}
 
-	remedy := "Check the disk of node " + volume.Leader + " and why no other copy can take over"
+	remedy := join(
+		checkDisk("Check the disk of node "+volume.Leader, volume.Leader),
+		other(" and why no other copy can take over", without(volume.Members, volume.Leader)...),
+	)
 	if onGroupStorage := volume.Group != ""; onGroupStorage {
-		remedy = "Check the storage of group " + volume.Group + " on node " + volume.Leader
+		remedy = checkDisk("Check the storage of group "+volume.Group+" on node "+volume.Leader, volume.Leader)
 	}
 
-	found(api.Alert{
+	found(finding{
 		Node: volume.Leader, For: volume.WaitingFor,
 		Text: fmt.Sprintf("its leader, node %s, has not answered any request for %s",
 			volume.Leader, formatDuration(volume.WaitingFor)),
@@ -261,13 +287,13 @@ var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func
 
 // addressLost raises one alert for all addresses of a volume at which clients cannot reach its
 // leader.
-var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	lost := volume.Lost()
 	if len(lost) == 0 {
 		return
 	}
 
-	alert := api.Alert{Node: volume.Leader, Remedy: fixCause, NamesCause: true}
+	alert := finding{Node: volume.Leader, Remedy: other(fixCause), NamesCause: true}
 	var where, why []string
 	for _, address := range lost {
 		alert.For = max(alert.For, address.GoneFor)
@@ -281,20 +307,23 @@ var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(
 })
 
 // addressShared reports addresses that a machine outside the cluster uses too.
-var addressShared = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var addressShared = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for _, address := range volume.Addresses {
 		if address.Rival != "" {
-			found(api.Alert{
+			found(finding{
 				Node: volume.Leader,
 				Text: "another machine is also using its address " + address.Address + " (MAC address " +
 					address.Rival + ")",
-				Remedy: remedyRival,
+				Remedy: rivalRemedy(),
 			})
 		}
 	}
 })
 
-const remedyRival = "Find that machine by its MAC address and remove the IP address from it"
+// rivalRemedy returns the remedy for an address that a machine outside the cluster uses too.
+func rivalRemedy() remedy {
+	return other("Find that machine by its MAC address and remove the IP address from it")
+}
 
 // failedProbe looks for an address at which all probes are failing and returns one of the failed
 // probes, or nil. It picks the probe of the node that got a response most recently or, if no node
@@ -346,18 +375,20 @@ func servesClientsAt(volume *api.VolumeStatus, address string) bool {
 }
 
 // addressUnanswered raises an alert if all recent probes of an address have failed.
-var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	probe := failedProbe(volume)
 	if probe == nil || isUnserved(volume) || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
-	alert := api.Alert{
+	alert := finding{
 		Node: volume.Leader, For: probe.For,
 		Text:   "its address " + probe.Address + " is not responding to probes from node " + probe.By,
 		Detail: probe.Detail,
-		Remedy: "Check the network between the clients and node " + volume.Leader +
-			", or try another node with `holdfast move " + volume.Name + "`",
+		Remedy: join(
+			checkNetwork("Check the network between the clients and node "+volume.Leader, volume.Leader),
+			moveRemedy(volume.Name),
+		),
 	}
 
 	if probe.By == volume.Leader {
@@ -372,7 +403,7 @@ var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, 
 	if shared != nil {
 		alert.Text = "its address " + probe.Address + " is not responding and is also in use by MAC address " +
 			shared.Rival
-		alert.Remedy = remedyRival
+		alert.Remedy = rivalRemedy()
 	}
 
 	if servesClientsAt(volume, probe.Address) {
@@ -384,13 +415,13 @@ var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, 
 })
 
 // oneCopy reports volumes of which only the leader has the latest data.
-var oneCopy = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var oneCopy = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	if volume.OneCopy {
-		found(api.Alert{
+		found(finding{
 			Node: volume.Leader,
 			Text: "the latest data is on only one disk, on node " + volume.Leader +
 				", because the other data node is lost or behind",
-			Remedy: "Do not stop or delete node " + volume.Leader + " until the other node is back in sync",
+			Remedy: wait("Do not stop or delete node " + volume.Leader + " until the other node is back in sync"),
 		})
 	}
 })
@@ -415,50 +446,59 @@ func isSilentCopy(replica *api.ReplicaStatus) bool { return !replica.Active && !
 func isCurrent(replica *api.ReplicaStatus) bool { return replica.Counts() && !replica.Witness }
 
 // singleCopy reports volumes that have one copy although they are configured with more.
-var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if len(volume.Replicas) != 1 || volume.Copies == 1 {
 		return
 	}
 
-	remedy := "Add a node with `holdfast node add`"
+	remedy := run("Add a node with ", holdfast("node", "add")).when(api.IfWanted)
 	dataNodes := len(status.Nodes) - count(status.Nodes, isWitness)
 	if dataNodes > 1 {
-		remedy = "Add a node, or let other nodes hold it with `holdfast volume set " + volume.Name + " --nodes NAMES`"
+		remedy = join(
+			other("Add a node"),
+			run(", or let other nodes hold it with ", placeCommand(volume.Name)),
+		).when(api.IfWanted)
 	}
 	if len(volume.Members) > 1 {
 		// The cluster has chosen another node already.
-		remedy = "Wait for another node to receive a copy (`holdfast volume show " + volume.Name +
-			"` shows the progress)"
+		remedy = join(
+			wait("Wait for another node to receive a copy"),
+			run(" (", holdfast("volume", "show", volume.Name)),
+			prose(" shows the progress)"),
+		)
 	}
 
 	text := fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", volume.Copies)
-	found(withUnmetCopies(api.Alert{Node: volume.Leader, Text: text, Remedy: remedy}, volume))
+	found(withUnmetCopies(finding{Node: volume.Leader, Text: text, Remedy: remedy}, volume))
 })
 
 // noWitness reports volumes with two copies and no third vote. A pair needs none, because it can
 // fence.
-var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	if len(volume.Replicas) == 2 && count(volume.Replicas, holdsData) == 2 && !status.Quorum.Pair {
-		alert := api.Alert{
-			Text:   "it has two copies and no witness, so it stops if either node fails",
-			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
+		alert := finding{
+			Text: "it has two copies and no witness, so it stops if either node fails",
+			Remedy: join(
+				run("Add a witness (", holdfast("node", "add", "--role", "witness")),
+				other(") or a third data node"),
+			).when(api.IfWanted),
 		}
 		found(withUnmetCopies(alert, volume))
 	}
 })
 
-// requiredDiskText returns the words to append to "Add a data node" if the volume needs a named
-// disk, and otherwise "".
-func requiredDiskText(volume *api.VolumeStatus) string {
-	if volume.Disk == "" {
-		return ""
+// addDataNodeRemedy returns the remedy for a volume that has too few nodes for its copies.
+func addDataNodeRemedy(volume *api.VolumeStatus) remedy {
+	text := "Add a data node"
+	if volume.Disk != "" {
+		text += " that has disk " + volume.Disk
 	}
-	return " that has disk " + volume.Disk
+	return other(text).when(api.IfWanted)
 }
 
 // fewCopies reports volumes with fewer copies than configured. Two copies and a witness survive a
 // failure, and raise no alert.
-var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	// A single copy has a rule of its own, and so do two copies without a witness.
 	copies := count(volume.Replicas, holdsData)
 	if copies <= 1 || len(volume.Replicas) == 2 {
@@ -468,7 +508,7 @@ var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(ap
 	twoAndWitness := copies == 2 && len(volume.Replicas) == 3
 	if copies < volume.Copies && !twoAndWitness {
 		text := fmt.Sprintf("it has %d copies instead of %d", copies, volume.Copies)
-		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + requiredDiskText(volume)}, volume))
+		found(withUnmetCopies(finding{Text: text, Remedy: addDataNodeRemedy(volume)}, volume))
 	}
 })
 
@@ -476,7 +516,7 @@ var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(ap
 const lostFilesNamed = 3
 
 // dataLost reports files with blocks that no responding copy has intact.
-var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	if len(volume.LostFiles) == 0 {
 		return
 	}
@@ -490,12 +530,19 @@ var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api
 		names = append(names, "others")
 	}
 
-	remedy := "Restore those files from a backup, or delete them"
-	if count(volume.Replicas, isSilentCopy) > 0 {
-		remedy = "Start the nodes that are not responding, whose copies may be intact"
+	var silent []string
+	for i := range volume.Replicas {
+		if replica := &volume.Replicas[i]; isSilentCopy(replica) {
+			silent = append(silent, replica.Node)
+		}
 	}
 
-	found(api.Alert{
+	remedy := other("Restore those files from a backup, or delete them").when(api.IfWanted)
+	if len(silent) > 0 {
+		remedy = start("Start the nodes that are not responding, whose copies may be intact", silent...)
+	}
+
+	found(finding{
 		Text:   "no copy that responds is intact for parts of " + api.List(names),
 		Detail: "Clients get I/O errors for those parts. `holdfast volume check " + volume.Name + "` lists the files",
 		Remedy: remedy,
@@ -503,47 +550,57 @@ var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api
 })
 
 // scrubSlow reports a volume with a copy whose scrub takes longer than its interval.
-var scrubSlow = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var scrubSlow = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	i := slices.IndexFunc(volume.Scrubs, func(scrub api.ScrubStatus) bool { return scrub.NeededRate > 0 })
 	if i < 0 {
 		return
 	}
 	scrub := volume.Scrubs[i]
 
-	remedy := "Take load off that node's disk, or move the volume to a faster one"
+	remedy := join(
+		checkDisk("Take load off that node's disk", scrub.Node),
+		other(", or move the volume to a faster one").when(api.IfWanted),
+	)
 	if scrub.NeededRate > scrub.RateLimit {
 		const mib = 1 << 20
-		remedy = fmt.Sprintf("Raise the volume's scrub_rate to %dMiB", (scrub.NeededRate+mib-1)/mib)
+		neededMiB := (scrub.NeededRate + mib - 1) / mib
+		remedy = other(fmt.Sprintf("Raise the volume's scrub_rate to %dMiB", neededMiB)).when(api.IfWanted)
 	}
-	found(api.Alert{Text: "the scrub on node " + scrub.Node + " cannot finish before the next is due", Remedy: remedy})
+	found(finding{Text: "the scrub on node " + scrub.Node + " cannot finish before the next is due", Remedy: remedy})
 })
 
 // replicaDamaged reports copies that are damaged or cannot be opened.
-func replicaDamaged(status *view, found func(api.Alert)) {
+func replicaDamaged(status *view, found func(finding)) {
 	find := eachFault(api.FaultDamaged, status.damageAlert)
 	find(status, found)
 }
 
 // damageAlert describes a damaged copy. The remedy depends on whether it will be rebuilt
 // automatically.
-func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
+func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) finding {
 	if onGroupStorage := volume.Group != ""; onGroupStorage {
-		return api.Alert{
+		return finding{
 			Severity: api.SeverityRisk,
 			Text:     "its only copy is damaged or cannot be opened",
 			Detail:   fault.Detail,
-			Remedy:   "Check the storage of group " + volume.Group + " on node " + fault.Node,
+			Remedy:   checkDisk("Check the storage of group "+volume.Group+" on node "+fault.Node, fault.Node),
 		}
 	}
 
-	alert := api.Alert{
+	alert := finding{
 		Severity: severity(volume),
 		Text:     "the copy on node " + fault.Node + " is damaged or cannot be opened",
 		Detail:   fault.Detail,
-		Remedy:   "If this persists, check the disk and rebuild the copy with " + repairCommand(volume, fault.Node),
+		Remedy: join(
+			wait("If this persists"),
+			checkDisk(", check the disk", fault.Node).when(api.IfPersists),
+			run(" and rebuild the copy with ", repairCommand(volume, fault.Node)).when(api.IfPersists),
+		),
 	}
 	if isOnlyCopy := slices.Equal(volume.Members, []string{fault.Node}) && !fault.Moving; isOnlyCopy {
-		alert.Remedy = "No other copy exists, so check the node's disks and their mounts, and keep their files"
+		alert.Remedy = checkDisk(
+			"No other copy exists, so check the node's disks and their mounts, and keep their files",
+			fault.Node)
 		return alert
 	}
 	if !fault.Corrupt {
@@ -566,20 +623,31 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 	switch {
 	case fault.Node == volume.Leader:
 		// Waiting may not help, because a damaged leader cannot send a full copy.
-		alert.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still " +
-			"leads\" in the manual"
+		alert.Remedy = join(
+			start("Start any node that is down", s.possiblyDown(s.nodeNames())...),
+			other(", and if no other copy catches up, see \"A damaged copy still leads\" in the manual").
+				when(api.IfPersists),
+		)
 	case rebuiltRecently:
-		alert.Remedy = "Replace its disk, or rebuild the copy again with " + repairCommand(volume, fault.Node)
+		alert.Remedy = join(
+			checkDisk("Replace its disk", fault.Node),
+			run(", or rebuild the copy again with ", repairCommand(volume, fault.Node)),
+		).when(api.IfWanted)
 		alert.Detail += ". It was already rebuilt automatically on " + date(fault.Rebuilt) +
 			", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
 	case s.lacksRoomToRebuild(volume, fault.Node):
 		alert.Detail += ". It is not rebuilt automatically, because a new copy does not fit beside it, and the " +
 			"only other copy may have damage that has not been found yet"
-		alert.Remedy = "Free space on node " + fault.Node + ", or see \"A copy is damaged\" in the manual"
+		alert.Remedy = join(
+			freeSpace("Free space on node "+fault.Node, fault.Node),
+			other(", or see \"A copy is damaged\" in the manual").when(api.IfWanted),
+		)
 	case !inMaintenance:
 		// During maintenance nothing is rebuilt automatically, so the manual remedy would stand.
-		alert.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, " +
-			"when the copy is rebuilt automatically"
+		alert.Remedy = join(
+			checkDisk("Check the disk", fault.Node),
+			wait(", and wait until all other copies are healthy and in sync, when the copy is rebuilt automatically"),
+		)
 	}
 	return alert
 }
@@ -603,24 +671,25 @@ func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies
 // are moving to other nodes. No copy is rebuilt automatically then. A manual rebuild is only the
 // second choice, because it gives up the copy that is leaving.
-func adviseDuringMove(alert *api.Alert, volume *api.VolumeStatus, node string) {
+func adviseDuringMove(alert *finding, volume *api.VolumeStatus, node string) {
 	if !slices.Contains(volume.Members, node) {
 		// The damaged copy is the one that is leaving.
-		alert.Remedy = "Check the disk, and wait until this copy has been removed"
+		alert.Remedy = join(
+			checkDisk("Check the disk", node),
+			wait(", and wait until this copy has been removed"),
+		)
 		return
 	}
 
-	alert.Remedy = "Choose nodes other than " + node +
-		" with `holdfast volume set " + volume.Name + " --nodes NAMES`"
+	alert.Remedy = run("Choose nodes other than "+node+" with ", placeCommand(volume.Name)).when(api.IfWanted)
 	alert.Detail += ". No copy is rebuilt automatically during a move"
 	if len(volume.Members) > 1 {
-		alert.Detail += ". If there are too few other nodes, rebuild it with " + repairCommand(volume, node)
+		alert.Detail += ". If there are too few other nodes, rebuild it with " + repairCommand(volume, node).quoted()
 	}
 }
 
-// failedDiskRemedy returns the remedy if a volume's disk has failed on one of the nodes, and
-// otherwise "".
-func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) string {
+// failedDiskRemedy returns the remedy if a volume's disk has failed on one of the nodes.
+func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) (advice remedy, failed bool) {
 	for _, name := range nodes {
 		node := s.NodeNamed(name)
 		if node == nil {
@@ -629,29 +698,32 @@ func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) strin
 
 		isFailure := func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == volume.DiskOn(name) }
 		if slices.ContainsFunc(node.Faults, isFailure) {
-			return "Bring back disk " + volume.DiskOn(name) + " of node " + name
+			return checkDisk("Bring back disk "+volume.DiskOn(name)+" of node "+name, name), true
 		}
 		if disk := node.Disk(volume.DiskOn(name)); disk != nil && disk.Fast != nil && disk.Fast.Failed {
-			return "Bring back the fast part " + disk.Fast.Path + " of node " + name
+			return checkDisk("Bring back the fast part "+disk.Fast.Path+" of node "+name, name), true
 		}
 	}
-	return ""
+	return remedy{}, false
 }
 
 // replicaFilesGone reports copies whose files were missing at startup. If the volume is not being
 // served, filesGone reports them instead.
-var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
 	if len(gone) == 0 || isUnserved(volume) {
 		return
 	}
 
-	remedy := "Wait until the node has received a new copy"
+	remedy := wait("Wait until the node has received a new copy")
 	if !isReceiving(volume, gone[0]) {
-		remedy = "If the copy does not recover automatically, rebuild it with " + repairCommand(volume, gone[0])
+		remedy = join(
+			wait("If the copy does not recover automatically"),
+			run(", rebuild it with ", repairCommand(volume, gone[0])).when(api.IfPersists),
+		)
 	}
 
-	found(api.Alert{
+	found(finding{
 		Node: gone[0], Severity: severity(volume),
 		Text:   "the files of the copy on " + api.List(gone) + " were missing at startup",
 		Remedy: remedy,
@@ -661,7 +733,7 @@ var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found 
 
 // rolledBack reports volume replicas, and members of the cluster's Raft group, that were rolled
 // back.
-func rolledBack(status *view, found func(api.Alert)) {
+func rolledBack(status *view, found func(finding)) {
 	incompleteCopies(status, api.FaultRolledBack, " was rolled back and is missing data that it acknowledged", found)
 	incompleteCopies(status, api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory",
 		found)
@@ -672,12 +744,13 @@ func rolledBack(status *view, found func(api.Alert)) {
 			if fault.Kind != api.FaultRolledBack {
 				continue
 			}
-			found(api.Alert{
+			found(finding{
 				Node: node.Name,
 				For:  fault.For,
 				Text: "node " + fault.Node +
 					" was rolled back to an earlier cluster state, so its vote does not count",
-				Remedy: "Make sure that the other nodes are up so that it can catch up",
+				Remedy: start("Make sure that the other nodes are up so that it can catch up",
+					without(status.nodeNames(), node.Name)...),
 			})
 		}
 	}
@@ -685,7 +758,7 @@ func rolledBack(status *view, found func(api.Alert)) {
 
 // incompleteCopies reports the copies that may lack acknowledged data because of one kind of fault.
 // whatHappened ends the text of each alert.
-func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, found func(api.Alert)) {
+func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, found func(finding)) {
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
 		for _, fault := range volume.Faults {
@@ -693,13 +766,13 @@ func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, fou
 				continue
 			}
 
-			alert := api.Alert{
+			alert := finding{
 				Volume:   volume.Name,
 				Node:     fault.Node,
 				For:      fault.For,
 				Severity: severity(volume),
 				Text:     "the copy on node " + fault.Node + whatHappened,
-				Remedy:   "Wait for it to catch up, after which it counts again",
+				Remedy:   wait("Wait for it to catch up, after which it counts again"),
 			}
 			if isUnserved(volume) {
 				alert.Severity = api.SeverityDown
@@ -714,39 +787,44 @@ func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, fou
 
 // replicaAhead reports replicas holding data that the other replicas are missing. Such replicas are
 // never reported as lagging.
-func replicaAhead(status *view, found func(api.Alert)) {
-	findCopies := eachFault(api.FaultAhead, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
-		return api.Alert{
+func replicaAhead(status *view, found func(finding)) {
+	findCopies := eachFault(api.FaultAhead, func(volume *api.VolumeStatus, fault *api.Fault) finding {
+		backUp := holdfast("backup", "run", volume.Name, "--repository", "DIR", "--as-is").fillIn("DIR")
+		return finding{
 			Text:   "the copy on node " + fault.Node + " has acknowledged data that the other copies are missing",
-			Remedy: "Back it up with `holdfast backup run " + volume.Name + " --repository DIR --as-is` on that node",
+			Remedy: join(run("Back it up with ", backUp.on(fault.Node)), prose(" on that node")),
 			Detail: "The other copies were rolled back. Restore that backup as another volume, " +
-				"copy over the missing data, and then run " + repairCommand(volume, fault.Node),
+				"copy over the missing data, and then run " + repairCommand(volume, fault.Node).quoted(),
 		}
 	})
 	findCopies(status, found)
 
-	findNodes := eachNodeFault(api.FaultAhead, func(fault *api.Fault) api.Alert {
-		return api.Alert{
+	findNodes := eachNodeFault(api.FaultAhead, func(fault *api.Fault) finding {
+		return finding{
 			Text: "node " + fault.Node + " has cluster changes that the other nodes are missing",
-			Remedy: "Repeat the changes that `holdfast events` lists on that node, then run `holdfast node replace " +
-				fault.Node + " --force`",
+			Remedy: join(
+				other("Repeat the changes that ").after(run("", holdfast("events").on(fault.Node))),
+				run(" lists on that node, then run ", holdfast("node", "replace", fault.Node, "--force")).
+					when(api.IfWanted),
+			),
 		}
 	})
 	findNodes(status, found)
 }
 
 // cannotServe reports nodes that have a copy, but could not serve its clients.
-var cannotServe = eachFault(api.FaultCannotServe, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
-	alert := api.Alert{
+var cannotServe = eachFault(api.FaultCannotServe, func(volume *api.VolumeStatus, fault *api.Fault) finding {
+	alert := finding{
 		Text:       "node " + fault.Node + " cannot serve its clients",
-		Remedy:     fixCause,
+		Remedy:     other(fixCause),
 		NamesCause: true,
 		Detail:     fault.Detail,
 	}
 	if fault.Node == volume.Leader {
 		alert.Severity = api.SeverityDown
 		alert.Text = "its leader, node " + fault.Node + ", cannot serve any clients"
-		alert.Remedy += ", or start a node that can take over"
+		successors := without(volume.Members, fault.Node)
+		alert.Remedy = join(alert.Remedy, start(", or start a node that can take over", successors...))
 	}
 	return alert
 })
@@ -761,7 +839,7 @@ func storageText(volume *api.VolumeStatus) string {
 
 // replicaReceiving reports nodes that are receiving a copy or are about to. Those that are silent
 // or lack the space have rules of their own.
-var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
 		needsCopy := replica.Learner || replica.FullCopy
@@ -774,18 +852,18 @@ var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found 
 		if !replica.FullCopy {
 			text = "node " + replica.Node + " will receive a copy soon"
 		}
-		found(api.Alert{
+		found(finding{
 			Node:     replica.Node,
 			Severity: severity(volume),
 			Text:     text,
-			Remedy:   "Wait until the copy is in sync",
+			Remedy:   wait("Wait until the copy is in sync"),
 		})
 	}
 })
 
 // replicaSilent reports members that do not respond to their leader. A copy that is ahead of the
 // others stays out on purpose, and replicaAhead reports it.
-var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
 		if replica.Active || volume.FaultAt(api.FaultAhead, replica.Node) != nil {
@@ -797,16 +875,17 @@ var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, foun
 			text = "node " + replica.Node + " is not responding to the leader, so its vote is missing"
 		}
 
-		remedy := status.failedDiskRemedy(volume, replica.Node)
-		if remedy == "" {
-			remedy = status.remedyUnlessRunning(replica.Node, "Start node "+replica.Node+", or check its network")
+		remedy, diskFailed := status.failedDiskRemedy(volume, replica.Node)
+		if !diskFailed {
+			ifOff := startOrReconnectRemedy("node "+replica.Node, replica.Node)
+			remedy = status.remedyUnlessRunning(replica.Node, ifOff)
 		}
-		found(api.Alert{Node: replica.Node, Severity: severity(volume), Text: text, Remedy: remedy})
+		found(finding{Node: replica.Node, Severity: severity(volume), Text: text, Remedy: remedy})
 	}
 })
 
 // replicaBehind reports copies that respond but are not in sync.
-var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
 		if replica.InSync || replica.Witness {
@@ -825,53 +904,58 @@ var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found fun
 			behind = formatDuration(replica.Behind) + " and " + behind
 		}
 
-		found(api.Alert{
+		found(finding{
 			Node:     replica.Node,
 			Severity: severity(volume),
 			For:      replica.Behind,
 			Text:     "the copy on node " + replica.Node + " is " + behind + " behind",
-			Remedy:   "If it does not catch up, check that node's disk and network",
+			Remedy: join(
+				wait("If it does not catch up"),
+				checkDisk(", check that node's disk", replica.Node).when(api.IfPersists),
+				checkNetwork(" and network", replica.Node).when(api.IfPersists),
+			),
 		})
 	}
 })
 
 // volumeWeak reports volumes that no other node could take over. It is also the fallback for a
 // volume whose safety level is worse than the alerts of earlier rules indicate.
-var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	noSuccessor := lists.Find(volume.Faults, func(f *api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	onGroupStorage := volume.Group != ""
 
 	switch {
 	case volume.Safety == api.SafetyNone && onGroupStorage:
 		group := cmp.Or(status.GroupOf(volume), &api.GroupStatus{})
-		found(api.Alert{
-			Severity:   api.SeverityRisk,
-			Text:       "no other node can take over its storage",
-			Remedy:     "Make another node able to run group " + volume.Group,
+		found(finding{
+			Severity: api.SeverityRisk,
+			Text:     "no other node can take over its storage",
+			Remedy: other("Make another node able to run group "+volume.Group,
+				without(group.Nodes, group.Node)...),
 			Detail:     strings.Join(group.Obstacles, "; "),
 			NamesCause: true,
 		})
 	case noSuccessor != nil:
-		found(api.Alert{
+		found(finding{
 			Severity:   api.SeverityRisk,
 			Text:       "it stops if node " + volume.Leader + " fails, because no other node can take over",
 			Detail:     noSuccessor.Detail,
-			Remedy:     fixCause,
+			Remedy:     other(fixCause),
 			NamesCause: true,
 		})
 	case volume.Safety == api.SafetyNone && !status.hasAlert(volume.Name, api.SeverityRisk):
-		found(api.Alert{
+		found(finding{
 			Severity: api.SeverityRisk,
 			Text:     "it is missing a copy or a vote, so another failure would stop it or lose the latest data",
 			Remedy:   awaitCopiesRemedy(volume),
 		})
 	case volume.Safety == api.SafetyReduced && !status.hasAlert(volume.Name, api.SeverityReduced):
-		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopiesRemedy(volume)})
+		found(finding{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopiesRemedy(volume)})
 	}
 })
 
 // awaitCopiesRemedy returns the remedy for a volume whose members are not all in sync.
-func awaitCopiesRemedy(volume *api.VolumeStatus) string {
+func awaitCopiesRemedy(volume *api.VolumeStatus) remedy {
 	var late []string
 	for _, name := range volume.Members {
 		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
@@ -884,21 +968,21 @@ func awaitCopiesRemedy(volume *api.VolumeStatus) string {
 
 	switch {
 	case len(late) > 0:
-		return "Wait for " + nodesText(late) + " to catch up"
+		return wait("Wait for " + nodesText(late) + " to catch up")
 	case volume.Changing:
-		return "Wait until its copies have moved"
+		return wait("Wait until its copies have moved")
 	}
-	return "Add a data node" + requiredDiskText(volume)
+	return addDataNodeRemedy(volume)
 }
 
 // withUnmetCopies replaces the remedy of an alert about too few copies if the cluster has further
 // nodes, but they cannot hold the volume, for example because they lack its disk. The new remedy is
 // to fix that cause, rather than to wait or to add a node.
-func withUnmetCopies(alert api.Alert, volume *api.VolumeStatus) api.Alert {
+func withUnmetCopies(alert finding, volume *api.VolumeStatus) finding {
 	for _, fault := range volume.Faults {
 		aboutCopies := fault.Setting == cluster.SettingCopies || fault.Setting == cluster.SettingEncryptedCopies
 		if fault.Kind == api.FaultNotInEffect && aboutCopies {
-			alert.Remedy = fixCause
+			alert.Remedy = other(fixCause)
 			alert.Detail = fault.Detail
 			alert.NamesCause = true
 			break
@@ -911,35 +995,42 @@ func withUnmetCopies(alert api.Alert, volume *api.VolumeStatus) api.Alert {
 const refusalWindow = 10 * time.Minute
 
 // clientsRefused reports clients that have recently reached a limit.
-var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	for i := range volume.Refusals {
 		refusal := &volume.Refusals[i]
 		if likelyTime(status.Status).Sub(refusal.Last) >= refusalWindow {
 			continue
 		}
 
-		alert := api.Alert{
+		checkClients := other("Check what is running there")
+		raiseLimit := other(", or raise the volume's client_state in the file that ").when(api.IfWanted)
+		alert := finding{
 			Text: fmt.Sprintf("clients at %s were refused %d times because they reached the limit on %s",
 				refusal.Address, refusal.Times, refusal.Limit),
-			Remedy: "Check what is running there, or raise the volume's client_state in the file that " +
-				"`holdfast config show` prints",
+			Remedy: join(checkClients, raiseLimit.after(run("", holdfast("config", "show"))), prose(" prints")),
 		}
 
 		switch refusal.Setting {
 		case "":
 			// No setting raises this limit.
-			alert.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
+			alert.Remedy = join(
+				checkClients,
+				other(", or mount with NFSv4, which has no such limit").when(api.IfWanted),
+			)
 		case api.SettingConnections:
 			alert.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached",
 				refusal.Address, refusal.Times, refusal.Limit)
-			alert.Remedy = "Check what is running there, or raise `limits.connections` in /etc/holdfast/holdfast.yaml"
+			alert.Remedy = join(
+				checkClients,
+				other(", or raise `limits.connections` in /etc/holdfast/holdfast.yaml").when(api.IfWanted),
+			)
 		}
 		found(alert)
 	}
 })
 
 // duplicateClientOwners reports machines that have recently used the same NFSv4 client name.
-var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
 	for i := range volume.DuplicateOwners {
 		owner := &volume.DuplicateOwners[i]
 		if likelyTime(status.Status).Sub(owner.Last) >= refusalWindow {
@@ -952,9 +1043,9 @@ var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStat
 			subject = "two clients at " + api.List(owner.Addresses)
 		}
 
-		found(api.Alert{
+		found(finding{
 			Text:   fmt.Sprintf("%s use the same name (%q)", subject, owner.Name),
-			Remedy: "Give each machine a unique host name, and remount",
+			Remedy: other("Give each machine a unique host name, and remount").when(api.IfWanted),
 			Detail: "They block each other or destroy each other's sessions, opens and locks. " +
 				"A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
 		})
