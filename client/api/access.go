@@ -114,4 +114,6 @@ type Revocation struct {
 	// Also describes the certificates, tokens and users that were created with it and are revoked
 	// too.
 	Also []string `json:"also,omitempty"`
+	// Warnings names the nodes and the volumes that have not confirmed the revocation.
+	Warnings []string `json:"warnings,omitzero"`
 }

@@ -11,7 +11,7 @@ var (
 	OpRotate = public[RotateRequest, Rotation]("POST /v1/rotation", right.Certify)
 	// OpReadmit creates a token with which a node that has missed a rotation gets new keys. It
 	// needs no majority, and only the responding node accepts the token.
-	OpReadmit = public[ReadmitRequest, TokenResult]("POST /v1/nodes/{node}/readmit", right.Certify)
+	OpReadmit = public[ReadmitRequest, TokenResult]("POST /v1/nodes/{node}/readmit", right.Certify, WithoutMajority)
 )
 
 // RotateRequest asks for a step of a rotation.

@@ -33,6 +33,15 @@ const (
 	// HeaderProgress in a request asks for interim responses (102 Processing) while the node
 	// waits. In those responses it holds the percent-encoded progress message.
 	HeaderProgress = "Holdfast-Progress"
+	// HeaderWarning in a response holds a percent-encoded warning, such as that the response may be
+	// out of date. It may occur several times.
+	HeaderWarning = "Holdfast-Warning"
+	// HeaderCurrent in a request makes it fail if the node cannot confirm that it has the cluster's
+	// current settings. Without it, a request that only reads gets a warning instead.
+	HeaderCurrent = "Holdfast-Current"
+	// HeaderCredential names what the original caller has presented, when one node forwards a
+	// request to another.
+	HeaderCredential = "Holdfast-Credential"
 )
 
 // maxIdleConns spares concurrent callers a TLS handshake for each request.
@@ -50,6 +59,8 @@ type Conn struct {
 	// used.
 	nodeLabel, dataDir string
 	bounded            bool // see Bound
+	// annotate, if not nil, adds to the header of each request; see Annotate.
+	annotate func(context.Context, http.Header)
 }
 
 // LocalConn returns a Conn for the socket of the node with the given data directory.
@@ -86,6 +97,9 @@ func (c *Conn) Bound() { c.bounded = true }
 // Authorize sends an API token with every request. c must not be in use yet.
 func (c *Conn) Authorize(token string) { c.header.Set("Authorization", "Bearer "+token) }
 
+// Annotate has f add to the header of every request. c must not be in use yet.
+func (c *Conn) Annotate(f func(ctx context.Context, header http.Header)) { c.annotate = f }
+
 // Close closes idle connections.
 func (c *Conn) Close() { c.http.CloseIdleConnections() }
 
@@ -95,6 +109,22 @@ type progressKey struct{}
 // from another goroutine, and must not block.
 func WithProgress(ctx context.Context, f func(text string)) context.Context {
 	return context.WithValue(ctx, progressKey{}, f)
+}
+
+type warningsKey struct{}
+
+// WithWarnings returns a context whose requests pass the warnings in their responses to f, also
+// those that the result has no field for. Concurrent requests call f concurrently.
+func WithWarnings(ctx context.Context, f func(text string)) context.Context {
+	return context.WithValue(ctx, warningsKey{}, f)
+}
+
+type currentKey struct{}
+
+// RequireCurrent returns a context whose requests fail rather than return what may be out of date.
+// It is for callers that decide on a change by what they read.
+func RequireCurrent(ctx context.Context) context.Context {
+	return context.WithValue(ctx, currentKey{}, true)
 }
 
 // Call runs an operation on the node, like Op.CallNamed but without static types. name replaces the
@@ -152,15 +182,35 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (i
 	if progress != nil {
 		req.Header.Set(HeaderProgress, "true")
 	}
+	if ctx.Value(currentKey{}) != nil {
+		req.Header.Set(HeaderCurrent, "true")
+	}
+	if c.annotate != nil {
+		c.annotate(ctx, req.Header)
+	}
 
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, c.explain(err)
 	}
+	c.passWarnings(ctx, resp.Header)
 	if resp.StatusCode != http.StatusOK {
 		return nil, c.refusal(resp)
 	}
 	return resp.Body, nil
+}
+
+// passWarnings gives a response's warnings to the function from WithWarnings, if ctx has one.
+func (c *Conn) passWarnings(ctx context.Context, header http.Header) {
+	warn, ok := ctx.Value(warningsKey{}).(func(string))
+	if !ok || c.bounded {
+		return
+	}
+	for _, encoded := range header.Values(HeaderWarning) {
+		if text, _ := url.PathUnescape(encoded); text != "" {
+			warn(text)
+		}
+	}
 }
 
 // progressTrace returns a trace that passes on the progress which a node reports in informational

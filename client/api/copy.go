@@ -9,7 +9,7 @@ import (
 
 // OpCopy makes one pass over the exports of another NFS server, and copies what has changed into a
 // new volume with the same exports. The pass ends with the request, and the next one continues it.
-var OpCopy = public[CopyRequest, CopyResult]("POST /v1/volumes/{volume}/copy", right.Data)
+var OpCopy = public[CopyRequest, CopyResult]("POST /v1/volumes/{volume}/copy", right.Data, WithoutMajority)
 
 // CopyRequest holds the arguments of OpCopy.
 type CopyRequest struct {

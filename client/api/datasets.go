@@ -34,15 +34,17 @@ var (
 		right.Read, Costly, Provisioning)
 	// OpCreateSnapshot takes a snapshot of an export, or of all exports at one instant.
 	OpCreateSnapshot = public[SnapshotRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots",
-		right.Change, Provisioning)
+		right.Change, Provisioning, WithoutMajority)
 	// OpDeleteSnapshots deletes snapshots. Their space is reclaimed in the background.
 	OpDeleteSnapshots = public[DeleteSnapshotOptions, []Snapshot]("DELETE /v1/volumes/{volume}/snapshots",
-		right.Change, Provisioning)
+		right.Change, Provisioning, WithoutMajority)
 	// OpLockSnapshot protects a snapshot from deletion until a time.
-	OpLockSnapshot = public[LockRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots/lock", right.Change)
+	OpLockSnapshot = public[LockRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots/lock",
+		right.Change, WithoutMajority)
 	// OpRollback returns exports to the state of a snapshot, and keeps their previous state as
 	// another.
-	OpRollback = public[RollbackRequest, Rollback]("POST /v1/volumes/{volume}/snapshots/rollback", right.Change)
+	OpRollback = public[RollbackRequest, Rollback]("POST /v1/volumes/{volume}/snapshots/rollback",
+		right.Change, WithoutMajority)
 	// OpClone creates a writable export that shares the data of a snapshot.
 	OpClone = public[CloneRequest, Change]("POST /v1/volumes/{volume}/snapshots/clone", right.Change, Provisioning)
 	// OpDiff lists the paths that differ between a snapshot and another, or the current files.

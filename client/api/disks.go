@@ -6,7 +6,7 @@ var (
 	// OpAvailableDisks lists the mounted file systems that a node could use as disks.
 	OpAvailableDisks = public[None, AvailableDisks]("GET /v1/nodes/{node}/disks", right.Change)
 	// OpChangeDisk adds, replaces or removes a disk of a running node.
-	OpChangeDisk = public[DiskRequest, DiskResult]("POST /v1/nodes/{node}/disks", right.Change)
+	OpChangeDisk = public[DiskRequest, DiskResult]("POST /v1/nodes/{node}/disks", right.Change, WithoutMajority)
 )
 
 // AvailableDisks is what a node could use in addition to its working disks.

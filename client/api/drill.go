@@ -3,7 +3,7 @@ package api
 import "holdfast/internal/cluster/right"
 
 // OpDrill moves a volume while the node writes to it as a client, and measures the outage.
-var OpDrill = public[DrillRequest, DrillResult]("POST /v1/volumes/{volume}/drill", right.Change)
+var OpDrill = public[DrillRequest, DrillResult]("POST /v1/volumes/{volume}/drill", right.Change, WithoutMajority)
 
 // OpReportDrill records for the checklist that a volume has passed a drill which the caller has run
 // itself.

@@ -18,7 +18,7 @@ var (
 	// OpRestoreFile restores a file or a directory from a snapshot or a backup, in its place or
 	// beside it. It deletes nothing.
 	OpRestoreFile = public[FileRestoreRequest, RestoredFile]("POST /v1/volumes/{volume}/files/restore",
-		right.Files, Once, Newer)
+		right.Files, Once, Newer, WithoutMajority)
 )
 
 // The default and the maximum of FileListOptions.Limit.

@@ -18,7 +18,7 @@ var (
 	// OpResume takes a node out of standby.
 	OpResume = public[ResumeRequest, NodeStatus]("POST /v1/nodes/{node}/resume", right.Change)
 	// OpConfirmOff confirms that a node's machine is off, so that other nodes take over.
-	OpConfirmOff = public[None, OffResult]("POST /v1/nodes/{node}/confirm-off", right.Change)
+	OpConfirmOff = public[None, OffResult]("POST /v1/nodes/{node}/confirm-off", right.Change, WithoutMajority)
 	// OpFinalizeUpgrade raises the cluster version to the newest that all nodes support. Older
 	// releases can no longer run afterward.
 	OpFinalizeUpgrade = public[None, Finalized]("POST /v1/upgrade/finalize", right.Change)

@@ -9,9 +9,9 @@ import (
 var (
 	// OpTestAlerts sends a test message to the channels from every data node, and returns each
 	// outcome.
-	OpTestAlerts = public[AlertTestRequest, []Delivery]("POST /v1/alerts/test", right.Change)
+	OpTestAlerts = public[AlertTestRequest, []Delivery]("POST /v1/alerts/test", right.Change, WithoutMajority)
 	// OpDiagnostic collects one file of a bug report from a node, without secrets.
-	OpDiagnostic = public[DiagnosticRequest, Diagnostic]("POST /v1/diagnostics", right.Change)
+	OpDiagnostic = public[DiagnosticRequest, Diagnostic]("POST /v1/diagnostics", right.Change, WithoutMajority)
 )
 
 // Notification is one message to a channel. Webhooks and commands receive it as JSON.

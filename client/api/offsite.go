@@ -11,16 +11,18 @@ var (
 	// OpBackups lists the backups of a job, oldest first.
 	OpBackups = public[BackupListOptions, []Backup]("GET /v1/volumes/{volume}/backups", right.Read, Costly)
 	// OpRunBackup makes a backup now, and waits until it is complete.
-	OpRunBackup = public[BackupRequest, Backup]("POST /v1/volumes/{volume}/backups", right.Change)
+	OpRunBackup = public[BackupRequest, Backup]("POST /v1/volumes/{volume}/backups", right.Change, WithoutMajority)
 	// OpVerifyBackup reads and checks a repository, or one backup in it. The result lists any
 	// damage.
-	OpVerifyBackup = public[BackupSource, Verification]("POST /v1/volumes/{volume}/backups/verify", right.Data)
+	OpVerifyBackup = public[BackupSource, Verification]("POST /v1/volumes/{volume}/backups/verify",
+		right.Data, WithoutMajority)
 	// OpRestoreBackup restores exports, a directory or a file from a backup, without replacing any
 	// file. The result lists what damage has cost.
 	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore",
-		right.Data)
+		right.Data, WithoutMajority)
 	// OpBackUpCopy makes a full backup of the responding node's copy, without a job.
-	OpBackUpCopy = public[CopyBackupRequest, CopyBackup]("POST /v1/volumes/{volume}/backups/copy", right.Data)
+	OpBackUpCopy = public[CopyBackupRequest, CopyBackup]("POST /v1/volumes/{volume}/backups/copy",
+		right.Data, WithoutMajority)
 	// OpTakeOver creates a volume from a backup, in place of the permanently lost original, whose
 	// clients keep their mounts.
 	OpTakeOver = public[TakeOverRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/take-over", right.Data)
@@ -28,9 +30,10 @@ var (
 	// again. Repeating it finishes an interrupted change.
 	OpChangeBackupKey = public[BackupKeyRequest, ChangedKey]("POST /v1/volumes/{volume}/backups/key", right.Data)
 	// OpChangeRepositoryKey has the responding node replace the key of a repository without a job.
-	OpChangeRepositoryKey = public[RepositoryKeyRequest, ChangedKey]("POST /v1/backups/key", right.Data)
+	OpChangeRepositoryKey = public[RepositoryKeyRequest, ChangedKey]("POST /v1/backups/key",
+		right.Data, WithoutMajority)
 	// OpMirror sends a mirror's changes now, or makes this side writable or read-only.
-	OpMirror = public[MirrorRequest, MirrorResult]("POST /v1/volumes/{volume}/mirror", right.Change)
+	OpMirror = public[MirrorRequest, MirrorResult]("POST /v1/volumes/{volume}/mirror", right.Change, WithoutMajority)
 )
 
 // JobState is what a backup job and a mirror have in common.

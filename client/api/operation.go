@@ -48,6 +48,11 @@ const (
 	Report
 	// Newer means that a volume's leader does not know the operation if it runs release 1.0.
 	Newer
+	// WithoutMajority means that root on a node may use the operation although the node cannot
+	// confirm that it has the cluster's current settings. Such an operation is needed to diagnose
+	// or to recover a cluster, or a volume's own leader decides on it. One that only reads needs no
+	// trait.
+	WithoutMajority
 )
 
 // Declare declares an operation that is not part of the public API.
@@ -84,6 +89,9 @@ func (op *Operation) Wildcard() string {
 	name, _, _ := strings.Cut(rest, "}")
 	return name
 }
+
+// Reads reports whether the operation changes nothing.
+func (op *Operation) Reads() bool { return strings.HasPrefix(op.Pattern, http.MethodGet+" ") }
 
 // InQuery reports whether the options are in the URL's query rather than in a JSON body.
 func (op *Operation) InQuery() bool {

@@ -16,13 +16,15 @@ var (
 	// OpSetPredecessor ends the copy from the old server, and starts the grace period for its
 	// clients. The volume must have all its exports, and should get the address right afterward.
 	OpSetPredecessor = public[predecessor.State, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor",
-		right.Change)
+		right.Change, WithoutMajority)
 	// OpWithdraw stops serving the clients, so that the old server can have them back. It fails
 	// with 409 if a client has changed a file.
-	OpWithdraw = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/withdraw", right.Change)
+	OpWithdraw = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/withdraw",
+		right.Change, WithoutMajority)
 	// OpRetire makes the old server's file handles stale permanently. Clients that have not
 	// mounted again since the switch get errors.
-	OpRetire = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/retire", right.Change)
+	OpRetire = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/retire",
+		right.Change, WithoutMajority)
 )
 
 // OpReportHold records which volumes' clients a switch is holding back. The nodes cannot see that,

@@ -8,7 +8,7 @@ import (
 
 // OpRecover recovers volumes that have permanently lost their majority, or reports how it
 // would.
-var OpRecover = public[RecoverRequest, Recovery]("POST /v1/recover", right.Change)
+var OpRecover = public[RecoverRequest, Recovery]("POST /v1/recover", right.Change, WithoutMajority)
 
 // LastCopy describes a node's replica as a candidate for recovering the volume if the other
 // replicas are lost.

@@ -56,6 +56,8 @@ const (
 	IfLost Condition = "lost"
 	// IfPoweredOff means that the silent machine is certain to be off.
 	IfPoweredOff Condition = "powered-off"
+	// IfTrusted means that the node's disks have not been in the wrong hands.
+	IfTrusted Condition = "trusted"
 	// IfFinished means that the administrator's own work is over.
 	IfFinished Condition = "finished"
 	// IfRemoved means that another node's status does not list the queried node.

@@ -123,6 +123,14 @@ type Quorum struct {
 	Leaderless time.Duration `json:"leaderless_ns,omitempty"`
 }
 
+// Behind returns VoterStatus.Behind for the named node, or 0 if it does not vote.
+func (q *Quorum) Behind(node string) time.Duration {
+	if voter := lists.Find(q.Voters, func(v *VoterStatus) bool { return v.Node == node }); voter != nil {
+		return voter.Behind
+	}
+	return 0
+}
+
 // VoterStatus describes a voter in the cluster's Raft group.
 type VoterStatus struct {
 	Node string `json:"node"`
@@ -130,6 +138,9 @@ type VoterStatus struct {
 	// State reports whether the leader is in contact with the voter or, if there is no leader,
 	// whether the voter responded.
 	State NodeState `json:"state"`
+	// Behind is how long the voter has lacked a change to the cluster's settings or records. Only
+	// the leader knows it.
+	Behind time.Duration `json:"behind_ns,omitzero"`
 }
 
 // NodeStatus is one member of the cluster.

@@ -16,7 +16,7 @@ var (
 	// OpRemoveUser removes a user.
 	OpRemoveUser = public[None, Change]("DELETE /v1/users/{user}", right.Certify)
 	// OpCreateLink creates a link that logs one browser in to the node's web page.
-	OpCreateLink = public[LinkRequest, Link]("POST /v1/links", right.Certify)
+	OpCreateLink = public[LinkRequest, Link]("POST /v1/links", right.Certify, WithoutMajority)
 	// OpEndSessions ends all sessions of the web page.
 	OpEndSessions = public[None, Change]("DELETE /v1/sessions", right.Change)
 )
@@ -58,6 +58,8 @@ type UserResult struct {
 	User User `json:"user"`
 	// Token is the new API token, if one was requested. It is shown only once.
 	Token string `json:"token,omitempty" secret:"text"`
+	// Warnings names the nodes and the volumes that have not confirmed the change.
+	Warnings []string `json:"warnings,omitzero"`
 }
 
 // LinkRequest asks for a link that logs its first visitor in to the web page.

@@ -20,9 +20,9 @@ var (
 	// OpDeleteVolume deletes a volume and all its data.
 	OpDeleteVolume = public[None, Change]("DELETE /v1/volumes/{volume}", right.Change)
 	// OpMoveVolume moves a volume to another node, and waits until that node serves it.
-	OpMoveVolume = public[MoveRequest, TransferResult]("POST /v1/volumes/{volume}/move", right.Change)
+	OpMoveVolume = public[MoveRequest, TransferResult]("POST /v1/volumes/{volume}/move", right.Change, WithoutMajority)
 	// OpCheck compares the copies of a volume.
-	OpCheck = public[None, CheckResult]("POST /v1/volumes/{volume}/check", right.Change)
+	OpCheck = public[None, CheckResult]("POST /v1/volumes/{volume}/check", right.Change, WithoutMajority)
 	// OpRepair compares the copies of a volume and rebuilds the wrong ones.
 	OpRepair = public[RepairRequest, Repair]("POST /v1/volumes/{volume}/repair", right.Change)
 	// OpReplicate moves a volume from a failover group's storage to the nodes' own disks.
@@ -30,7 +30,8 @@ var (
 	// OpLocks lists the locks, share reservations and delegations in a volume.
 	OpLocks = public[None, []LockStatus]("GET /v1/volumes/{volume}/locks", right.Read, Costly, Prompt)
 	// OpRelease drops a client, or all clients of a machine, along with all their state.
-	OpRelease = public[ReleaseRequest, []ClientStatus]("POST /v1/volumes/{volume}/release", right.Change, Once)
+	OpRelease = public[ReleaseRequest, []ClientStatus]("POST /v1/volumes/{volume}/release",
+		right.Change, Once, WithoutMajority)
 )
 
 // Values of LockStatus.Kind.

@@ -113,7 +113,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast alert list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

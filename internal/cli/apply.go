@@ -416,7 +416,7 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 				return err
 			}
 
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

@@ -56,7 +56,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 				return err
 			}
 
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

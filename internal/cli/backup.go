@@ -298,7 +298,7 @@ type jobRow struct {
 
 // configAndStatus fetches the configuration, and then the cluster's status.
 func (o *options) configAndStatus(cmd *cobra.Command) (*api.Config, api.Status, error) {
-	cfg, err := ask(cmd, o, o.config)
+	cfg, err := ask(cmd, o, o.knownConfig)
 	if err != nil {
 		return cfg, api.Status{}, err
 	}

@@ -99,8 +99,14 @@ func (o *options) fullStatus(ctx context.Context, c *client.Client) (api.Status,
 	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false /* local */) })
 }
 
-// config fetches the configuration.
+// config fetches the configuration for a command that changes something. It fails unless the node
+// can confirm that the configuration is current.
 func (o *options) config(ctx context.Context, c *client.Client) (*api.Config, error) {
+	return o.knownConfig(api.RequireCurrent(ctx), c)
+}
+
+// knownConfig fetches the configuration as the node knows it, with a warning if it may be old.
+func (o *options) knownConfig(ctx context.Context, c *client.Client) (*api.Config, error) {
 	cfg, err := promptly(ctx, c.Config)
 	return &cfg, err
 }
@@ -130,6 +136,9 @@ func (o *options) change(
 
 func (o *options) warn(warnings []string) {
 	for _, text := range warnings {
-		fmt.Fprintln(o.errOut, "warning:", text)
+		// A warning may come both in the header and in the body of a response.
+		if _, repeated := o.warned.LoadOrStore(text, true); !repeated {
+			fmt.Fprintln(o.errOut, "warning:", text)
+		}
 	}
 }

@@ -112,7 +112,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 
 // aimDrill sets the export, server address, source address and slack in cfg.
 func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config) error {
-	cluster, err := ask(cmd, o, o.config)
+	cluster, err := ask(cmd, o, o.knownConfig)
 	if err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ is wrong.`,
 // of the events in all. The events count because they also mention deleted nodes, volumes and
 // groups.
 func (o *options) checkFilter(cmd *cobra.Command, filter *api.EventOptions, all []event.Event) error {
-	cfg, err := ask(cmd, o, o.config)
+	cfg, err := ask(cmd, o, o.knownConfig)
 	if err != nil {
 		return err
 	}

@@ -327,7 +327,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}
@@ -412,7 +412,7 @@ Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise
 				return err
 			}
 
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

@@ -534,6 +534,7 @@ func (f *fakeNode) Doctor(context.Context, api.None) ([]api.Finding, error) {
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
 	env := workflow.Env{Cluster: f, Poll: time.Millisecond, OnLeader: f.onLeader}
+	env.Unconfirmed = func(context.Context, uint64) []string { return nil }
 	backend := publicapi.Backend{Env: env, FullStatus: f.fullStatus, Issuer: f, Checker: f, Repositories: fakeOffsite{}}
 	return append(publicapi.Routes(backend),
 		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) {

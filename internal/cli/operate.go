@@ -27,7 +27,7 @@ func (o *options) volumeArg(cmd *cobra.Command, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
-	cfg, err := ask(cmd, o, o.config)
+	cfg, err := ask(cmd, o, o.knownConfig)
 	if err != nil {
 		return "", err
 	}
@@ -62,7 +62,7 @@ Exit code: 0 if the other node serves the volume or runs the group, 1 otherwise.
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

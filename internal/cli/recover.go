@@ -63,7 +63,7 @@ confirmed; 3 if a volume has no usable copy; 1 otherwise.`,
 				req.Volume = args[0]
 			}
 
-			cfg, err := ask(cmd, o, o.config)
+			cfg, err := ask(cmd, o, o.knownConfig)
 			if err != nil {
 				return err
 			}

@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -89,6 +90,8 @@ type options struct {
 	localFile string
 	// epilogue says what state a command has left behind. It is printed even after an error.
 	epilogue string
+	// warned holds the warnings that have been printed.
+	warned sync.Map
 }
 
 const (
@@ -205,7 +208,7 @@ func execute(ctx context.Context, o *options, args []string) int {
 			help(cmd, args)
 		}
 	})
-	err := root.ExecuteContext(ctx)
+	err := root.ExecuteContext(api.WithWarnings(ctx, func(text string) { o.warn([]string{text}) }))
 
 	// With JSON, the epilogue precedes the error, which programs expect in the last line. With
 	// text, it is deferred until after the error, because people read the end of the output.

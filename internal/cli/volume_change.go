@@ -62,7 +62,7 @@ func volumeOf(cfg *api.Config, name string) (*config.VolumeSpec, error) {
 
 // volumeSpec fetches a volume's configuration.
 func (o *options) volumeSpec(cmd *cobra.Command, name string) (*config.VolumeSpec, error) {
-	cfg, err := ask(cmd, o, o.config)
+	cfg, err := ask(cmd, o, o.knownConfig)
 	if err != nil {
 		return nil, err
 	}

@@ -48,6 +48,7 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 
 	pending.recordDeleted(s)
 	pending.recordExposure(s)
+	pending.reviseSettings(s)
 	pending.result.Revision = pending.state.Revision
 	return pending.state, pending.result, nil
 }
@@ -71,6 +72,9 @@ func (s *State) DryRun(cmd Command, now time.Time) error {
 // runAndCheck executes the command, and then checks the rules that no kind of command may break.
 // before is the state without the command.
 func (c *change) runAndCheck(before *State) error {
+	if err := c.cmd.Credential.Check(before); err != nil {
+		return err
+	}
 	if err := c.run(); err != nil {
 		return err
 	}
@@ -144,6 +148,8 @@ func (c *change) run() error {
 		return c.addVolume(cmd.AddVolume)
 	case cmd.SetVolume != nil:
 		return c.setVolume(cmd.SetVolume)
+	case cmd.ReturnSettings != nil:
+		return c.returnSettings(cmd.ReturnSettings)
 	case cmd.SetLock != nil:
 		return c.setLock(cmd.SetLock)
 	case cmd.SetKeys != nil:

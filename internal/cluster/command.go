@@ -34,6 +34,8 @@ type Command struct {
 	// copies.
 	Agreed time.Time `json:"agreed,omitzero"`
 	Remote bool      `json:"remote,omitempty"`
+	// Credential is the requester's, from clusterversion.CommandCredentials on. The leader sets it.
+	Credential Credential `json:"credential,omitzero"`
 
 	Init           *Init           `json:"init,omitempty"`
 	AddToken       *Token          `json:"add_token,omitempty"`
@@ -72,6 +74,7 @@ type Command struct {
 	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
 	SetChecklist   *SetChecklist   `json:"set_checklist,omitzero"`
 	DrillPassed    *DrillPassed    `json:"drill_passed,omitzero"`
+	ReturnSettings *ReturnSettings `json:"return_settings,omitzero"`
 
 	// The steps that replace the cluster's keys; see rotation.go.
 	BeginRotation  *BeginRotation  `json:"begin_rotation,omitzero"`

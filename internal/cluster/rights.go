@@ -188,6 +188,7 @@ func (c *Command) needsVouching() bool {
 		c.SetSecret != nil ||
 		c.SetLock != nil ||
 		c.Recover != nil ||
+		c.ReturnSettings != nil ||
 		c.AssignGroup != nil ||
 		c.ManageGroup != nil ||
 		c.VolumeBegun != nil ||

@@ -226,6 +226,10 @@ type Volume struct {
 	Group
 	Keys    Keys      `json:"keys,omitzero"`
 	Created time.Time `json:"created"`
+	// Revision rises with each change to the volume's Settings. It is 0 before
+	// clusterversion.CarriedSettings. It is at least the time of the change in milliseconds, so
+	// that a cluster that has lost changes in a recovery does not give their revisions out again.
+	Revision uint64 `json:"revision,omitzero"`
 	// MovingFrom maps the nodes whose replicas are not on Spec.Disk yet to the disks that have
 	// them.
 	MovingFrom map[uint64]string `json:"moving_from,omitzero"`
@@ -486,3 +490,8 @@ func (s *State) TimingInForce() config.Timing {
 	timing.Complete()
 	return timing
 }
+
+// Confirmed is a State that a majority of the nodes has shown to be current, as of the moment when
+// it was asked for. Any other State may be arbitrarily old. Whatever deletes data or acknowledges a
+// request on the strength of the cluster state takes a Confirmed.
+type Confirmed struct{ *State }

@@ -82,6 +82,9 @@ func (s *State) CheckSettings(cmd *Command) error {
 	case (cmd.SetChecklist != nil || cmd.DrillPassed != nil) && s.Version < clusterversion.Checklist:
 		return refuse(CodeConflict, "the checklist can be changed once the upgrade is final: "+
 			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
+	case cmd.ReturnSettings != nil && s.Version < clusterversion.CarriedSettings:
+		return refuse(CodeConflict, "a volume's settings can be returned once the upgrade is final: "+
+			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
 	case changesSecret && s.Version < clusterversion.StoredSecrets:
 		return errSecretsTooEarly
 	case cmd.SetUser != nil:

@@ -57,6 +57,9 @@ func (n *Node) routes() []apiserver.Route {
 			return n.state().WithoutSecrets(), nil
 		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
+		apiserver.Handle(peerapi.OpProgress, func(context.Context, api.None) (peerapi.Progress, error) {
+			return n.cluster.Progress(), nil
+		}),
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Certificate, request)
 		}),
@@ -95,7 +98,13 @@ func (n *Node) routes() []apiserver.Route {
 }
 
 func (n *Node) workflowEnv() workflow.Env {
-	return workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: n.leaders.Do, Record: n.recordEvent}
+	return workflow.Env{
+		Cluster:     n,
+		Poll:        workflow.DefaultPoll,
+		OnLeader:    n.leaders.Do,
+		Record:      n.recordEvent,
+		Unconfirmed: n.peers.Unconfirmed,
+	}
 }
 
 // routedServer implements leader.Router.Server.
@@ -209,7 +218,12 @@ func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (c
 
 	// The event that records the command says what it changes.
 	cmd.Description = n.state().DescribeChanges(&cmd)
-	return n.doUnlessLocked(ctx, requester, cmd)
+	result, err := n.doUnlessLocked(ctx, requester, cmd)
+	if err == nil && result.Error == "" && n.cluster.Applied() < result.Index {
+		apiserver.Warn(ctx, "the change is accepted, but node %s is behind and cannot tell whether it is in effect; "+
+			"see `holdfast status`", n.id.Name)
+	}
+	return result, err
 }
 
 // doUnlessLocked executes a command unless a locked snapshot forbids it. That depends on whether

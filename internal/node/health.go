@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/alert"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/health"
@@ -50,8 +51,15 @@ func checkReady(
 		return errors.New("the cluster has no volume")
 	}
 
-	// Each volume is judged by the status of its leader, which is fetched once for each node.
+	// Each group is judged by the status of its leader, which is fetched once for each node.
 	views := map[string]*api.Status{local.Node: &local}
+	if views[local.ClusterLeader] == nil {
+		views[local.ClusterLeader] = new(statusOf(ctx, local.ClusterLeader))
+	}
+	if views[local.ClusterLeader].Quorum.Behind(local.Node) > alert.MaxSettingsLag {
+		return errors.New("this node lacks the cluster's current settings")
+	}
+
 	for _, vol := range local.Volumes {
 		// A volume on a failover group's storage has a single copy, and so no majority.
 		if vol.Group != "" || !slices.Contains(vol.Members, local.Node) {

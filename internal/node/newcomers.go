@@ -18,6 +18,7 @@ import (
 type raftPeers struct {
 	self      uint64
 	transport *transport.Transport
+	relayed   *transport.Transport
 	cluster   *clustergroup.Member
 	peers     *peers.Peers
 	// reportedNodes holds nodes that may not be in the cluster state yet.
@@ -68,7 +69,9 @@ func (p *raftPeers) updateTransport(ctx context.Context, state *cluster.State) {
 		}
 	}
 
-	p.transport.SetPeers(p.known(state))
+	known := p.known(state)
+	p.transport.SetPeers(known)
+	p.relayed.SetPeers(known)
 	if state.Version >= clusterversion.SplitFrames {
 		p.transport.AllowSplitting()
 	}

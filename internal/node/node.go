@@ -82,6 +82,7 @@ type Node struct {
 	mux             *link.Mux
 	dialer          *link.Dialer
 	transport       *transport.Transport
+	relayed         *transport.Transport // carries the cluster's own group around a broken link
 	ledger          *ledger.Ledger
 	cluster         *clustergroup.Member
 	outages         *outage.Recorder
@@ -155,6 +156,8 @@ type Tuning struct {
 	Store func(data string, st store.Store) store.Store
 	// Log wraps the log of each volume replica.
 	Log func(durable.Log) durable.Log
+	// ClusterLog wraps the cluster's own log.
+	ClusterLog func(durable.Log) durable.Log
 	// BeforeTick is called when a Raft tick is due, and blocks while the node is to be paused.
 	BeforeTick func()
 	// Space overrides the free and total bytes of a disk, and Files its inode counts.
@@ -391,6 +394,7 @@ func (n *Node) open() error {
 		Log:          n.log,
 		Peers:        n.peers,
 		SegmentBytes: n.tuning.ClusterSegmentBytes,
+		WrapLog:      n.tuning.ClusterLog,
 		Fail:         n.fail,
 		Note:         n.recordEvent,
 		MayConfirm:   func(e *cluster.GroupEnded) error { return n.groupController.ConfirmEnded(e) },
@@ -455,7 +459,13 @@ func (n *Node) open() error {
 	n.ticks.Before = n.tuning.BeforeTick
 	n.raftPeers.transport = n.transport
 
-	if err := n.cluster.Join(n.transport, hints); err != nil {
+	n.relayed, err = n.cluster.RelayedTransport(n.mux.Listener(link.ProtoRelayedRaft), n.dialRelayed)
+	if err != nil {
+		return fmt.Errorf("open the node's port: %w", err)
+	}
+	n.raftPeers.relayed = n.relayed
+
+	if err := n.cluster.Join(n.transport, n.relayed, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
 	return nil
@@ -591,7 +601,7 @@ func (n *Node) serve() error {
 	if err != nil {
 		return err
 	}
-	routes := n.routes()
+	routes := confirmFirst(n.cluster, n.routes())
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 
 	remote := n.mux.Listener(link.ProtoAPI)
@@ -665,10 +675,11 @@ func (n *Node) startLoops() {
 
 // protocolRights maps each protocol on the node's port to the right that it requires.
 var protocolRights = map[string]right.Right{
-	link.ProtoRaft:  right.Vote,
-	link.ProtoNFS:   right.Forward,
-	link.ProtoRelay: right.Forward,
-	link.ProtoAPI:   right.Status,
+	link.ProtoRaft:        right.Vote,
+	link.ProtoNFS:         right.Forward,
+	link.ProtoRelay:       right.Vote,
+	link.ProtoRelayedRaft: right.Vote,
+	link.ProtoAPI:         right.Status,
 }
 
 // authorize returns an error if the holder of a certificate may not use a protocol.
@@ -694,6 +705,11 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 
 	peer := linkConn.Peer()
 	caller := apiserver.Caller{Name: peer.String(), Node: peer.Node, Party: n.state().PartyOf(peer), Certificate: peer}
+	if peer.Kind == identity.KindNode {
+		caller.Credential.Node = peer.Node
+	} else {
+		caller.Credential.Serial = peer.Serial
+	}
 	if peer.Kind == identity.KindAdmin || peer.Kind == identity.KindReader {
 		caller.Serial = peer.Serial
 	}
@@ -706,6 +722,12 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 // dialRaft connects to another node for Raft traffic.
 func (n *Node) dialRaft(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
 	return n.dialer.Dial(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
+}
+
+// dialRelayed is like dialRaft, but goes through a third node.
+func (n *Node) dialRelayed(ctx context.Context, node uint64) (*link.Conn, error) {
+	relays := n.peers.Detours(node).Relays
+	return n.dialer.DialRelayed(platform.With(ctx, n.platform), node, relays, link.ProtoRelayedRaft)
 }
 
 // dialRaftFullSize is like dialRaft but uses packets of the normal size, whether or not they get
@@ -799,11 +821,7 @@ func (n *Node) close() error {
 			n.local.Data, closeTimeout))
 	}
 
-	if n.transport != nil {
-		if err := n.transport.Close(); !errors.Is(err, net.ErrClosed) {
-			errs = append(errs, err)
-		}
-	}
+	errs = append(errs, closeTransports(n.transport, n.relayed))
 	if n.mux != nil {
 		// The mux is already closed if it was serving.
 		if err := n.mux.Close(); !errors.Is(err, net.ErrClosed) {
@@ -812,6 +830,20 @@ func (n *Node) close() error {
 	}
 	if n.peers != nil {
 		n.peers.Close()
+	}
+	return errors.Join(errs...)
+}
+
+// closeTransports closes those of the transports that are not nil or closed already.
+func closeTransports(transports ...*transport.Transport) error {
+	var errs []error
+	for _, open := range transports {
+		if open == nil {
+			continue
+		}
+		if err := open.Close(); !errors.Is(err, net.ErrClosed) {
+			errs = append(errs, err)
+		}
 	}
 	return errors.Join(errs...)
 }
@@ -866,7 +898,7 @@ func (n *Node) listensAt(at netip.AddrPort) bool {
 
 // mute permanently stops all communication of this node's Raft groups.
 func (n *Node) mute() {
-	if err := n.transport.Close(); err != nil {
+	if err := closeTransports(n.transport, n.relayed); err != nil {
 		n.log.Warn("failed to close the connections to other nodes", "err", err)
 	}
 }

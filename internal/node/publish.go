@@ -14,9 +14,12 @@ func (n *Node) publish(_ context.Context, reports []failover.PublishReport) ([]f
 	state := n.state()
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
-		address := &vol.Spec.Address
 		server := n.server(vol.ID)
-		if address.Agent == "" || server == nil {
+		if server == nil {
+			continue
+		}
+		address := &server.Spec().Address // the cluster state may be older
+		if address.Agent == "" {
 			continue
 		}
 

@@ -33,8 +33,8 @@ import (
 type group interface {
 	// Start starts the member.
 	Start()
-	// Configure applies a change to the volume's configuration.
-	Configure(vol *cluster.Volume)
+	// Configure is called when the cluster state may have changed.
+	Configure()
 	// HandOver transfers leadership away if this node is the leader. why is the reported cause.
 	HandOver(ctx context.Context, why string)
 	// Close stops the member and leaves its files in place.
@@ -239,7 +239,7 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	case volumeserver.TooSoonToReopen(openErr):
 		return openErr // the replica has failed recently, and must not be reopened yet
 	case member != nil:
-		member.Configure(vol)
+		member.Configure()
 		return nil
 	case rs.staysClosedToMove(vol):
 		return openErr

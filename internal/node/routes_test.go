@@ -86,7 +86,8 @@ func TestWitnessCallsEverything(t *testing.T) {
 	witness := apiserver.Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
 	for _, route := range routes {
 		want := http.StatusForbidden
-		if route.Pattern == "GET /v1/status" || route.Pattern == "POST "+peerapi.Prefix+"/certificate" {
+		allowed := []string{api.OpStatus.Pattern, peerapi.OpRenew.Pattern, peerapi.OpProgress.Pattern}
+		if slices.Contains(allowed, route.Pattern) {
 			want = reached
 		}
 		check(t, witness, route.Pattern, "", want)

@@ -389,6 +389,9 @@ func (n *Node) quorumStatus(state *cluster.State, raft *core.Status) api.Quorum 
 		default:
 			voter.State = api.NodeSilent
 		}
+		if raft.Role == core.RoleLeader && at >= 0 {
+			voter.Behind = n.cluster.Behind(raft, &raft.Peers[at])
+		}
 		quorum.Voters = append(quorum.Voters, voter)
 	}
 	return quorum

@@ -25,6 +25,11 @@ type volumeHost struct{ node *Node }
 // State implements volumeserver.Host.
 func (h volumeHost) State() *cluster.State { return h.node.state() }
 
+// Confirm implements volumeserver.Host.
+func (h volumeHost) Confirm(ctx context.Context) (cluster.Confirmed, error) {
+	return h.node.cluster.Confirm(ctx, readTimeout)
+}
+
 // Note implements volumeserver.Host.
 func (h volumeHost) Note(e event.Event) { h.node.recordEvent(e) }
 

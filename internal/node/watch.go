@@ -10,7 +10,7 @@ import (
 // watch samples conditions whose duration matters, until the node stops.
 func (n *Node) watch() {
 	for n.ctx.Err() == nil {
-		n.cluster.Leaderless() // each call takes a sample
+		n.cluster.Observe()
 		for _, server := range n.servers() {
 			server.Observe()
 		}

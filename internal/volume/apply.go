@@ -222,6 +222,8 @@ func (tx *Tx) run(entry *Entry) ([]byte, error) {
 		return nil, nil
 	case EntrySpace:
 		return nil, tx.setSpace(entry.Payload)
+	case EntrySettings:
+		return nil, tx.setSettings(entry.Payload)
 	case EntryLimit:
 		return nil, tx.setLimit(entry.Payload)
 	case EntryAccess:
@@ -359,6 +361,9 @@ func (tx *Tx) publish() error {
 	}
 
 	v := tx.v
+	if tx.settings != nil {
+		v.settings = *tx.settings
+	}
 	v.updateStatus()
 	if len(v.waiters) > 0 {
 		v.wakeWaiters()

@@ -46,6 +46,9 @@ const (
 	// EntryLoss says that acknowledged entries may be missing before it (Tx.applyLoss). It has no
 	// payload.
 	EntryLoss EntryKind = 20
+	// EntrySettings replaces the settings that the volume carries, unless they are older. Its
+	// payload comes from Settings.Payload. It needs clusterversion.CarriedSettings.
+	EntrySettings EntryKind = 21
 )
 
 // Entry is one command in the log: a header, followed by the payload.

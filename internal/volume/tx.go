@@ -32,10 +32,11 @@ type Tx struct {
 	datasets  dataset.Manager
 	transfers snapdiff.Runner
 
-	clientID uint64  // see SetClient
-	notes    []byte  // Entry.Notes
-	space    *FSStat // that of an EntrySpace
-	costs    Costs   // see Volume.AppliedCosts
+	clientID uint64    // see SetClient
+	notes    []byte    // Entry.Notes
+	space    *FSStat   // that of an EntrySpace
+	settings *Settings // those of an EntrySettings
+	costs    Costs     // see Volume.AppliedCosts
 
 	replacesOneFile bool // the entry is a graft that moves a file aside
 }
@@ -85,6 +86,7 @@ func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 
 	tx.notes = entry.Notes
 	tx.space = nil
+	tx.settings = nil
 	tx.clientID = 0
 }
 

@@ -87,6 +87,7 @@ type Volume struct {
 	// base.UpdateLocal.
 	checkpointIndex uint64
 	space           FSStat
+	settings        Settings
 	clients         clientSet
 	tx              Tx // transaction for the entry being applied
 	waiters         []applyWaiter
@@ -96,10 +97,11 @@ type Volume struct {
 // Apply's disk I/O and so may hang. Even then, this node must be able to release the volume's
 // address and report the problem.
 type cachedStatus struct {
-	mu      sync.Mutex
-	valid   bool
-	state   schema.State
-	exports []schema.Export
+	mu       sync.Mutex
+	valid    bool
+	state    schema.State
+	exports  []schema.Export
+	settings Settings
 }
 
 // updateStatus updates the cached status. It runs within an update of base.
@@ -109,6 +111,7 @@ func (v *Volume) updateStatus() {
 	status.valid = v.base.Valid
 	status.state = v.base.State
 	status.exports = v.base.Exports
+	status.settings = v.settings
 	status.mu.Unlock()
 }
 
@@ -249,6 +252,12 @@ func (v *Volume) loadRecords() error {
 		return err
 	}
 	v.space, _ = decodeSpace(space) // There is no record before the first EntrySpace.
+
+	settings, err := schema.Get(v.base.Store, schema.KeySettings)
+	if err != nil {
+		return err
+	}
+	v.settings, _ = decodeSettings(settings) // There is no record before the first EntrySettings.
 
 	if err := v.base.LoadTables(); err != nil {
 		return err

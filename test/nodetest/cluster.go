@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/node"
+	"holdfast/internal/storage/vfs"
 )
 
 // DefaultExports lets every client write to /data.
@@ -69,6 +70,8 @@ type Options struct {
 	Fast bool
 	// FastTmpfs is like Tmpfs for the fast part, and requires both options.
 	FastTmpfs string
+	// Version, if set, is the cluster version, as after an upgrade that has not been finalized.
+	Version uint32
 	// Prepare is called for each new node.
 	Prepare func(*Node)
 	// Panics allows stack traces of recovered panics in the logs.
@@ -111,6 +114,9 @@ func New(t testing.TB, options Options) *Cluster {
 		Cluster: "test",
 	})
 	c.Must(err)
+	if options.Version != 0 {
+		c.Must(lowerVersion(first.Dir, options.Version))
+	}
 	c.Start(first)
 
 	for i, role := range c.Options.Roles[1:] {
@@ -119,6 +125,17 @@ func New(t testing.TB, options Options) *Cluster {
 		c.Join(member, role, "" /* replaces */)
 	}
 	return c
+}
+
+// lowerVersion makes a node that has not started yet create its cluster as an earlier release
+// would.
+func lowerVersion(data string, version uint32) error {
+	first, err := join.PendingInit(data)
+	if err != nil {
+		return err
+	}
+	first.Node.MaxVersion = version
+	return vfs.WriteJSON(vfs.OS(), filepath.Join(join.Dir(data), "init.json"), first)
 }
 
 // NewEmpty returns a Cluster without nodes, for a test that forms the cluster itself.

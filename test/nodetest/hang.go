@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/wal"
 )
 
 // NewClusterOnHangingDisks returns a cluster with a volume, and the disks that hold its copies.
@@ -82,4 +84,48 @@ func (s hangingStore) Spill() error {
 func (s hangingStore) ReadObject(id uint64, off int64, buf []byte) error {
 	s.disks.await(s.dir, func(h hang) bool { return h.reads })
 	return s.Store.ReadObject(id, off, buf)
+}
+
+// SystemDisk simulates the disk of a node's cluster log. While it hangs, the node stays behind in
+// that log, and keeps up with its volumes. The zero value works.
+type SystemDisk struct {
+	mu      sync.Mutex
+	release chan struct{} // nil unless the disk hangs
+}
+
+// Hang blocks all writes until Release is called or the node ends.
+func (d *SystemDisk) Hang() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.release == nil {
+		d.release = make(chan struct{})
+	}
+}
+
+// Release lets the writes go on.
+func (d *SystemDisk) Release() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.release != nil {
+		close(d.release)
+		d.release = nil
+	}
+}
+
+// hangingLog is a log on a SystemDisk.
+type hangingLog struct {
+	durable.Log
+	disk *SystemDisk
+}
+
+// Append implements durable.Log.
+func (l hangingLog) Append(batch wal.Batch) error {
+	l.disk.mu.Lock()
+	release := l.disk.release
+	l.disk.mu.Unlock()
+
+	if release != nil {
+		<-release
+	}
+	return l.Log.Append(batch)
 }

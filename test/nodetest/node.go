@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
@@ -39,6 +40,8 @@ type Node struct {
 	// Machine has the node's links and clock. It is nil in real time.
 	Machine *platformtest.Machine
 	Disk    Disk
+	// SystemDisk holds the cluster's own log, as if the volumes were on other disks.
+	SystemDisk SystemDisk
 	// Resources has no effect with Options.Program.
 	Resources Resources
 
@@ -196,6 +199,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 
 	if current.process != nil {
 		tuning.BeforeTick = current.process.AwaitRunning
+		tuning.ClusterLog = func(log durable.Log) durable.Log { return hangingLog{Log: log, disk: &n.SystemDisk} }
 		tuning.Log = func(log durable.Log) durable.Log { return slowLog{Log: log, disk: &n.Disk} }
 	}
 
@@ -219,6 +223,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 			saved = slices.Sorted(maps.Keys(n.usedDirs))
 			n.cluster.save(saved)
 		}
+		n.SystemDisk.Release()
 	}
 	defer func() { n.cluster.restore(saved) }()
 
@@ -227,7 +232,10 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 }
 
 // Terminate asks a node to stop, as SIGTERM does.
-func (n *Node) Terminate() { n.run.cancel() }
+func (n *Node) Terminate() {
+	n.SystemDisk.Release()
+	n.run.cancel()
+}
 
 // AwaitExit waits for a node to end, and returns its error.
 func (c *Cluster) AwaitExit(member *Node) error {
@@ -295,8 +303,12 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 	}
 
 	for _, member := range running {
-		// PowerOff closes a node's ports, which may end it before the kill does.
+		// A node whose disk hangs while it starts does not notice the kill.
+		unblock := time.AfterFunc(time.Second, member.SystemDisk.Release)
 		err := c.AwaitExit(member)
+		unblock.Stop()
+
+		// PowerOff closes a node's ports, which may end it before the kill does.
 		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)
 		if err != nil && !crashed {
 			c.T.Errorf("node %s has failed: %v; want it to run until it is killed", member.Name, err)
@@ -313,6 +325,9 @@ func (n *Node) failure() error {
 		return nil
 	}
 }
+
+// Ended reports whether a running node has ended by itself. AwaitExit returns its error.
+func (n *Node) Ended() bool { return wait.Ended(n.run.done) }
 
 // Isolate cuts all links of a node, until the returned function is called.
 func (c *Cluster) Isolate(member *Node) (reconnect func()) {

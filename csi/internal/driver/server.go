@@ -19,6 +19,8 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/client/api"
+
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -72,6 +74,10 @@ func (s *Server) logCall(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
 ) (any, error) {
 	began := time.Now()
+	// The controller decides by what it reads whether a claim has been provisioned or deleted.
+	if strings.Contains(info.FullMethod, ".Controller/") {
+		ctx = api.RequireCurrent(ctx)
+	}
 	resp, err := handle(ctx, req)
 
 	method := path.Base(info.FullMethod)

@@ -20,7 +20,7 @@ func oldKeys(status *view, found func(finding)) {
 			Node:     status.Node,
 			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
-			Remedy:   join(run("Run ", readmit).when(api.IfWanted), prose(" on another data node")),
+			Remedy:   join(run("Run ", readmit).when(api.IfTrusted), prose(" on another data node")),
 			Detail:   caution,
 		})
 	}
@@ -29,7 +29,7 @@ func oldKeys(status *view, found func(finding)) {
 		found(finding{
 			Node:   name,
 			Text:   "node " + name + missed,
-			Remedy: run("Run ", holdfast("node", "readmit", name)).when(api.IfWanted),
+			Remedy: run("Run ", holdfast("node", "readmit", name)).when(api.IfTrusted),
 			Detail: caution,
 		})
 	}

@@ -119,7 +119,10 @@ func nodeIsolated(status *view, found func(finding)) {
 	}
 
 	others := without(status.nodeNames(), status.Node)
-	alert.Remedy = query("Query another node, which may still be serving", others...)
+	alert.Remedy = join(
+		query("Query another node, which may still be serving", others...),
+		checkNetwork(", and check the network of this one", status.Node),
+	)
 	switch {
 	case hasFault(status.self(), api.FaultPairFencing):
 		alert.Remedy = wait("Wait for the fencing to complete")
@@ -128,7 +131,8 @@ func nodeIsolated(status *view, found func(finding)) {
 	case len(down) > 0 && !status.Quorum.Pair:
 		// A pair is left out because it has alerts of its own.
 		alert.Remedy = join(
-			query("Query another node", others...),
+			checkNetwork("Check its network", status.Node),
+			query(". Query another node", others...),
 			start(", or start the other nodes if none responds", others...).when(api.IfPersists),
 		)
 		alert.Detail = "This node cannot serve " + api.List(down) + " alone"
@@ -145,6 +149,25 @@ func holdsUnserved(status *view, node string) bool {
 		return isUnserved(&v) && slices.Contains(v.Members, node)
 	})
 }
+
+// nodeBehind reports nodes that are running, but lack changes to the cluster state.
+var nodeBehind = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
+	behind := status.Quorum.Behind(node.Name)
+	// A node that is behind rejects the nodes that have joined since, so it may not respond to this
+	// one.
+	if running := node.Responds() || node.Connected; behind == 0 || !running {
+		return
+	}
+
+	found(finding{
+		Text: "node " + node.Name + " lacks the cluster's current settings",
+		Remedy: join(
+			checkDisk("If this persists, check the disk of its data directory", node.Name),
+			checkNetwork(" and its network", node.Name),
+		),
+		For: behind,
+	})
+})
 
 // nodeSilent reports nodes that are not responding. It stays quiet on an isolated node, which may
 // itself be at fault.
@@ -173,14 +196,16 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(fi
 			prose(" there too"),
 		)
 	case holdsUnserved(status, node.Name):
-		alert.Remedy = status.remedyUnlessRunning(node.Name,
-			start("Start the node, and do not replace it, because volumes need its data", node.Name))
+		alert.Remedy = status.remedyUnlessRunning(node.Name, join(
+			startOrReconnectRemedy("the node", node.Name),
+			prose(", and do not replace it, because volumes need its data"),
+		))
 	case !node.Gone():
 		alert.Remedy = status.remedyUnlessRunning(node.Name, startOrReconnectRemedy("the node", node.Name))
 	default:
 		alert.Remedy = join(
-			start("Start the node", node.Name),
-			run(" or, if it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
+			startOrReconnectRemedy("the node", node.Name),
+			run(". If it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
 		)
 	}
 	found(alert)

@@ -17,6 +17,8 @@ const (
 	unreachableGrace = 2 * time.Second
 	// MaxLag is how far a replica may lag and still count as in sync.
 	MaxLag = 5 * time.Second
+	// MaxSettingsLag is how long a change to the cluster state may take to reach a node.
+	MaxSettingsLag = time.Second
 	// retryGrace is how long a node may keep failing to apply a setting.
 	retryGrace = 3 * time.Second
 	// dnsGrace is how long a name server may be unresponsive.
@@ -918,6 +920,15 @@ var rules = []Rule{
 			"The alert is as severe as the effect on the volumes that it names",
 		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
 			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
+	},
+	{
+		Code: "node-behind", Severity: api.SeverityAttention, find: nodeBehind, After: MaxSettingsLag,
+		AllowsForElection: true, Lateness: true,
+		Message: "node X lacks the cluster's current settings",
+		Meaning: "the node is running, but does not receive or cannot store the changes to the configuration, " +
+			"the users and the certificates. It refuses changes, and hands over the volumes that it leads. " +
+			"A volume that no other node can take over keeps its previous settings meanwhile",
+		Action: "check the disk of its data directory, and its network to the other nodes",
 	},
 	{
 		Code: "notify-failed", Severity: api.SeverityAttention, Fault: api.FaultNotify, Benign: true,

@@ -57,6 +57,8 @@ func HandleNamed[In, Out any](
 			result, err = handle(ctx, r.PathValue(op.Wildcard()), options)
 		})
 
+		err = warningsOf(r.Context()).attach(w.Header(), &result, err)
+
 		party := CallerOf(r.Context()).Party
 		// Only the web page's port compresses, and only these of its users are sent secrets.
 		compressed := party == cluster.PartyOwner || party == cluster.PartyWebAdmin
@@ -235,7 +237,16 @@ func (rt Route) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 
-	r = r.WithContext(WithCaller(r.Context(), caller))
+	if caller.Party == cluster.PartyData {
+		var err error
+		caller.Credential, err = passedCredential(r.Header, caller.Credential)
+		if err != nil {
+			Answer(w, nil, err)
+			return
+		}
+	}
+
+	r = r.WithContext(withWarnings(WithCaller(r.Context(), caller)))
 	if !rt.Is(api.Upload) {
 		r.Body = http.MaxBytesReader(w, r.Body, maxBody)
 	}

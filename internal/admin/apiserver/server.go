@@ -60,6 +60,9 @@ type Caller struct {
 	Login Login
 	// Certificate describes the certificate of a caller at the node's port.
 	Certificate identity.Peer
+	// Credential is what the caller has presented or, if a data node has forwarded the request,
+	// what the original caller has.
+	Credential cluster.Credential
 	// Party determines the caller's rights.
 	Party cluster.Party
 	// Volume is the volume to which a cluster.PartyProvisioner is limited.

@@ -228,7 +228,12 @@ func (a *Authenticator) CallerOfToken(token string) (apiserver.Caller, error) {
 			"the token has expired: replace it with `holdfast user set " + user.Name + " --token`")
 	}
 
-	caller := apiserver.Caller{Name: "user " + user.Name, Party: user.Role.Party(), Volume: user.Volume}
+	caller := apiserver.Caller{
+		Name:       "user " + user.Name,
+		Credential: user.Credential(),
+		Party:      user.Role.Party(),
+		Volume:     user.Volume,
+	}
 	if user.Role == cluster.UserViewer {
 		caller.Party = cluster.PartyViewerToken
 	}

@@ -93,6 +93,7 @@ func TestToken(t *testing.T) {
 		})
 
 		want := apiserver.Caller{Name: "user my_robot", Party: cluster.PartyViewerToken}
+		want.Credential = f.b.state().User("my_robot").Credential()
 		if caller, err := f.b.CallerOfToken(token); err != nil || caller != want {
 			t.Errorf("the right token: got %+v, %v; want %+v", caller, err, want)
 		}

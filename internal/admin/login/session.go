@@ -90,6 +90,21 @@ func (s *Session) Caller() apiserver.Caller {
 	return caller
 }
 
+// CallerOf returns the caller of a session's requests, with its credential. It fails if the session
+// has ended.
+func (a *Authenticator) CallerOf(session *Session) (apiserver.Caller, error) {
+	// The user is read before the check. If it changes in between, the check fails.
+	caller := session.Caller()
+	if user := a.state().User(caller.Login.User); user != nil {
+		caller.Credential = user.Credential()
+	}
+	caller.Credential.Serial = session.Issuer
+	caller.Credential.Session = session.ID
+	caller.Credential.Epoch = session.Epoch
+
+	return caller, a.check(session)
+}
+
 var errEnded = denied("the session has ended: log in again")
 
 // check returns an error if the session has ended.

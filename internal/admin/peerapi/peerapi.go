@@ -10,9 +10,11 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"net/http"
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -29,6 +31,9 @@ var (
 	// OpCommand executes a command, and returns once the node has applied it. It also needs the
 	// command's own right.
 	OpCommand = api.Declare[cluster.Command, cluster.Result]("POST "+Prefix+"/commands", right.Status)
+	// OpProgress says how much of the cluster's log the node has applied. Releases before 1.2 lack
+	// it.
+	OpProgress = api.Declare[api.None, Progress]("GET "+Prefix+"/progress", right.Vote)
 	// OpRenew renews the certificate of the calling node, given a signing request.
 	OpRenew = api.Declare[string, api.CertificateResult]("POST "+Prefix+"/certificate", right.Renew)
 	// OpCanServe reports whether the node could serve a volume with this configuration.
@@ -61,6 +66,10 @@ var (
 		right.Command)
 	// OpConfirmBackupKey waits until the job has the new key, and retires the old one.
 	OpConfirmBackupKey = api.Declare[BackupKey, api.None]("POST "+Prefix+"/volumes/{volume}/confirm-backup-key",
+		right.Command)
+	// OpAwaitSettings waits until the volume is served by the given settings, or by newer ones.
+	// Releases before 1.2 lack it.
+	OpAwaitSettings = api.Declare[SettingsRevision, api.None]("POST "+Prefix+"/volumes/{volume}/await-settings",
 		right.Command)
 	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
 	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
@@ -138,6 +147,24 @@ type BackupKey struct {
 	NewKeyFile string            `json:"new_key_file,omitzero"`
 }
 
+// Progress is the result of OpProgress.
+type Progress struct {
+	// Count is the cluster.State.Count of the node's state, and Index the last entry in that state.
+	Count uint64 `json:"count,omitzero"`
+	Index uint64 `json:"index,omitzero"`
+	// Current means that the node is the cluster leader and holds the lease, so that its state has
+	// every command that was acknowledged before the request.
+	Current bool `json:"current,omitzero"`
+}
+
+// SettingsRevision identifies the settings that a volume has in one cluster state.
+type SettingsRevision struct {
+	// Revision is cluster.Volume.Revision. Count is cluster.State.Count, which stands in for it
+	// until the upgrade to clusterversion.CarriedSettings is final.
+	Revision uint64 `json:"revision,omitzero"`
+	Count    uint64 `json:"count,omitzero"`
+}
+
 // ExportRevision is an export as of a revision of the configuration.
 type ExportRevision struct {
 	Path     string `json:"path"`
@@ -154,9 +181,12 @@ type Client struct {
 // NewClient returns a client for the socket of the node with the given data directory.
 func NewClient(dataDir string) *Client { return newClient(api.LocalConn(dataDir)) }
 
-// NewRemoteClient returns a client for another node; see api.NewConn.
+// NewRemoteClient returns a client for another node; see api.NewConn. A request that is made while
+// serving another passes that one's credential on.
 func NewRemoteClient(where, by string, dial api.Dial) *Client {
-	return newClient(api.NewConn(where, by, dial))
+	conn := api.NewConn(where, by, dial)
+	conn.Annotate(apiserver.PassCredential)
+	return newClient(conn)
 }
 
 func newClient(conn *api.Conn) *Client { return &Client{Client: (*client.Client)(conn), Conn: conn} }
@@ -164,6 +194,26 @@ func newClient(conn *api.Conn) *Client { return &Client{Client: (*client.Client)
 // State returns the cluster's state, without secrets.
 func (c *Client) State(ctx context.Context) (*cluster.State, error) {
 	return OpState.Call(ctx, c.Conn, api.None{})
+}
+
+// Progress calls OpProgress. For a data node of an older release, it works the answer out from the
+// node's status and state, and leaves Index zero.
+func (c *Client) Progress(ctx context.Context) (Progress, error) {
+	progress, err := OpProgress.Call(ctx, c.Conn, api.None{})
+	if api.HTTPStatus(err) != http.StatusNotFound || c.distrusted {
+		return progress, err
+	}
+
+	// The lease is checked first. A state that is read later has at least what the leader had then.
+	status, err := c.Status(ctx, true /* local */)
+	if err != nil {
+		return Progress{}, err
+	}
+	state, err := c.State(ctx)
+	if err != nil {
+		return Progress{}, err
+	}
+	return Progress{Count: state.Count, Current: status.Quorum.Serving}, nil
 }
 
 // Do executes a cluster command and returns once the node has applied it. A command that the state

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -19,8 +20,8 @@ const (
 	linkCheckInterval = 3 * time.Second
 )
 
-// Detours returns the ways to reach a node whose peer address does not respond: its second address
-// and, between data nodes, third nodes that can relay. It implements link.Dialer.Detours.
+// Detours returns the ways to reach a node whose peer address does not respond: its second address,
+// and third nodes that can relay. It implements link.Dialer.Detours.
 func (p *Peers) Detours(number uint64) link.Detours {
 	state := p.cfg.State()
 	target := state.Node(number)
@@ -31,7 +32,7 @@ func (p *Peers) Detours(number uint64) link.Detours {
 
 	detours := link.Detours{Second: target.SecondAddress()}
 	betweenDataNodes := self.Role == cluster.RoleData && target.Role == cluster.RoleData
-	if !betweenDataNodes {
+	if !betweenDataNodes && state.Version < clusterversion.RelayedClusterLog {
 		return detours
 	}
 
@@ -144,7 +145,7 @@ func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
 
 	for _, conn := range detoured {
 		switch conn.Proto() {
-		case link.ProtoRaft:
+		case link.ProtoRaft, link.ProtoRelayedRaft:
 			_ = conn.Close()
 		case link.ProtoAPI:
 			for key, client := range p.clients {

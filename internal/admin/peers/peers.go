@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
 	"holdfast/internal/raft/durable"
@@ -284,4 +285,28 @@ func (p *Peers) Resolve(ctx context.Context) {
 	}
 
 	p.hosts.Store(&resolved)
+}
+
+// Unconfirmed waits until all other nodes have applied the cluster's commands up to the given
+// cluster.State.Count, or ctx is done. It returns the names of the nodes that have not.
+func (p *Peers) Unconfirmed(ctx context.Context, count uint64) []string {
+	const poll = 20 * time.Millisecond
+
+	names := wait.Each(p.cfg.State().Nodes, func(node cluster.Node) string {
+		if node.Number == p.cfg.Self {
+			return ""
+		}
+
+		for pause := poll; ; pause *= 2 {
+			if client, err := p.StatusClient(node.Number, "" /* by */); err == nil {
+				if progress, err := client.Progress(ctx); err == nil && progress.Count >= count {
+					return ""
+				}
+			}
+			if !wait.Pause(ctx, pause) {
+				return node.Name
+			}
+		}
+	})
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
 }

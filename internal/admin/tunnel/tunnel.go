@@ -21,16 +21,23 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
 )
 
 // writeTimeout limits each write before NFS begins.
 const writeTimeout = 10 * time.Second
+
+// admissionInterval is how often an open tunnel checks that its user is still admitted.
+const admissionInterval = 2 * time.Second
 
 // Server is a node's replica of a volume.
 type Server interface {
 	// Serving reports whether the node serves the volume. The channel is closed when it may have
 	// begun to.
 	Serving() (bool, <-chan struct{})
+	// AdmitsTunnel reports whether the volume's own settings let a user have a tunnel. They may be
+	// newer than the cluster state by which the user was authenticated.
+	AdmitsTunnel(user cluster.Credential) bool
 	// ServeConn serves a client until ctx is done or the connection closes.
 	ServeConn(ctx context.Context, nc net.Conn)
 }
@@ -125,6 +132,13 @@ func (c *Conn) serve(ctx context.Context, volume string, lookup Lookup) {
 
 // handOver tells the client that NFS begins, and lets the server serve it without a deadline.
 func (c *Conn) handOver(ctx context.Context, server Server) {
+	user := apiserver.CallerOf(ctx).Credential
+	if !server.AdmitsTunnel(user) {
+		return
+	}
+	ctx, stop := wait.While(ctx, admissionInterval, func(context.Context) bool { return server.AdmitsTunnel(user) })
+	defer stop()
+
 	if connected := c.send(api.TunnelOpen); !connected {
 		return
 	}

@@ -195,7 +195,7 @@ func (s *Server) callerOf(r *http.Request) (apiserver.Caller, error) {
 	if err != nil {
 		return apiserver.Caller{}, err
 	}
-	return session.Caller(), nil
+	return s.cfg.Login.CallerOf(&session)
 }
 
 func bearer(r *http.Request) (token string, ok bool) {

@@ -338,10 +338,7 @@ func (a Access) Revoke(ctx context.Context, serial string, options api.RevokeOpt
 	}
 
 	revoke := &cluster.Revocation{Serial: result.Serial, Why: cmp.Or(options.Why, "serial number "+result.Serial)}
-	applied, err := a.Cluster.Do(ctx, callerName(ctx), cluster.Command{Revoke: revoke})
+	applied, err := a.execute(ctx, cluster.Command{Revoke: revoke})
 	result.Also = applied.AlsoRevoked
-	if err != nil {
-		return result, err
-	}
-	return result, applied.Err()
+	return result, err
 }

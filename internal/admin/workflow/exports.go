@@ -95,6 +95,9 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 	removes := set.Export == nil
 	unchanged := !removes && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
 	if unchanged {
+		if !dryRun {
+			w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
+		}
 		return api.Change{Revision: state.Revision}, nil
 	}
 
@@ -165,8 +168,7 @@ func (w Volumes) commitExport(
 	problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, awaited)
 	switch {
 	case err != nil:
-		change.Warnings = append(change.Warnings,
-			"volume "+set.Volume+": the change is accepted, but clients do not see it yet; see `holdfast status`")
+		change.Warnings = append(change.Warnings, notYetInEffect(set.Volume))
 	case problem != "" && set.Add:
 		return change, errUnexported(set.Volume, set.Path, problem)
 	case problem != "":

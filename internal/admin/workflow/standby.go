@@ -353,6 +353,10 @@ func pendingNodeRecovery(status *api.Status, node *api.NodeStatus) string {
 		return "waiting for node " + node.Name + " to respond"
 	}
 
+	if status.Quorum.Behind(node.Name) > 0 {
+		return "waiting until node " + node.Name + " has the cluster's current settings"
+	}
+
 	for _, volume := range status.Volumes {
 		for _, replica := range volume.Replicas {
 			caughtUp := replica.Active && replica.InSync

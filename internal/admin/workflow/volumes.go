@@ -210,8 +210,14 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 		err = w.checkBackups(ctx, state, &request, &change)
 	}
 	best := w.rankCopies(ctx, state, next, &change)
-	if err != nil || len(change.Changes) == 0 {
+	if err != nil {
 		return change, err
+	}
+	if len(change.Changes) == 0 {
+		if !request.DryRun {
+			w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
+		}
+		return change, nil
 	}
 
 	set := &cluster.SetVolume{Base: request.Base, Spec: request.Spec, Best: best}

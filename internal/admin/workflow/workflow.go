@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"sync"
 	"time"
 
 	"holdfast/client/api"
@@ -27,7 +28,8 @@ type Cluster interface {
 	// counts the clients, but does not list them.
 	Status(ctx context.Context, local bool) api.Status
 	// State returns the replicated state, without secrets. A new node waits for it, and fails if it
-	// does not arrive.
+	// does not arrive. The node has confirmed it at the start of the request, unless the operation
+	// only reads or has the trait api.WithoutMajority.
 	State(ctx context.Context) (*cluster.State, error)
 	// Do executes a command and returns the result once this node has applied it. by names the
 	// caller in events.
@@ -44,6 +46,8 @@ type Env struct {
 	// Record records an event in the background, because snapshots must not depend on the cluster's
 	// majority.
 	Record func(e event.Event)
+	// Unconfirmed is peers.Peers.Unconfirmed.
+	Unconfirmed func(ctx context.Context, count uint64) []string
 }
 
 // onLeader is Env.OnLeader with static types.
@@ -66,14 +70,37 @@ func (e Env) status(ctx context.Context) *api.Status {
 // callerName returns the name under which events record the caller.
 func callerName(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 
-// do executes a command on behalf of the caller.
+// do executes a command on behalf of the caller, and waits briefly until it has taken effect
+// everywhere. The response gets a warning about each place where it has not.
 func (e Env) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
-	result, err := e.Cluster.Do(ctx, callerName(ctx), cmd)
-	change := api.Change{Revision: result.Revision}
+	result, err := e.execute(ctx, cmd)
+	return api.Change{Revision: result.Revision}, err
+}
+
+// execute is like do, but returns the state machine's result.
+func (e Env) execute(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
+	before, err := e.Cluster.State(ctx)
 	if err != nil {
-		return change, err
+		return cluster.Result{}, err
 	}
-	return change, result.Err()
+
+	result, err := e.Cluster.Do(ctx, callerName(ctx), cmd)
+	if err == nil {
+		err = result.Err()
+	}
+	if err != nil {
+		return result, err
+	}
+
+	after, err := e.Cluster.State(ctx)
+	if err != nil {
+		return result, err
+	}
+	var waiting sync.WaitGroup
+	waiting.Go(func() { e.awaitWithdrawal(ctx, &cmd, before, after) })
+	e.awaitSettings(ctx, after, cluster.ChangedVolumes(before, after)...)
+	waiting.Wait()
+	return result, nil
 }
 
 // doAt is like do for a command that is based on a revision. A conflict gets status 412 if the

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -277,7 +278,7 @@ func (b *backupJob) makeRoom(
 	defer release()
 
 	b.setProgress("deleting what failed attempts have left")
-	if err := session.MakeRoom(ctx, b.retained(session.Backups())); err != nil {
+	if err := session.MakeRoom(ctx, b.retained(ctx, session.Backups())); err != nil {
 		b.warn("failed to free space in a repository", err)
 		return repo.Claim(ctx)
 	}
@@ -331,7 +332,7 @@ func (b *backupJob) prune(ctx context.Context, session *repository.Session, newe
 		return err
 	}
 	defer release()
-	return session.Prune(ctx, b.retained(session.Backups()))
+	return session.Prune(ctx, b.retained(ctx, session.Backups()))
 }
 
 // lockBackups extends the time for which the bucket refuses to delete the backups' objects, if the
@@ -748,14 +749,29 @@ func (b *backupJob) sources(
 }
 
 // retained returns the filter for Session.Prune. It keeps all backups while the repository is being
-// read.
-func (b *backupJob) retained(all []repository.Backup) func(repository.Backup) bool {
+// read, and while it is not certain that the job's retention is still the configured one. They then
+// expire with the next backup.
+func (b *backupJob) retained(ctx context.Context, all []repository.Backup) func(repository.Backup) bool {
+	keepAll := func(repository.Backup) bool { return true }
 	keep := retain(all, b.spec.Retention())
+	if len(keep) == len(all) {
+		return keepAll
+	}
+
+	if err := b.ConfirmSpec(ctx); err != nil {
+		b.warn("expired backups are kept for now", err)
+		return keepAll
+	}
+	if !reflect.DeepEqual(&b.spec, b.Spec().Backup(b.spec.Name)) {
+		return keepAll // the job is about to be stopped
+	}
 
 	b.Jobs.mu.Lock()
 	defer b.Jobs.mu.Unlock()
-	beingRead := b.readerCounts[b.spec.Repository.Location] > 0
-	return func(backup repository.Backup) bool { return beingRead || keep[backup.ID] }
+	if beingRead := b.readerCounts[b.spec.Repository.Location] > 0; beingRead {
+		return keepAll
+	}
+	return func(backup repository.Backup) bool { return keep[backup.ID] }
 }
 
 // retain returns the IDs of the backups to keep. It counts backups rather than measuring their age,

@@ -111,12 +111,13 @@ func (r *runner) Lead(ctx context.Context) {
 	}
 
 	jobs := New(ctx, Config{
-		Host:    r.host,
-		Volume:  r.volume,
-		Spec:    r.replica.Spec,
-		ID:      VolumeID(state, vol),
-		Cluster: state.Name,
-		Log:     r.replica.Log,
+		Host:        r.host,
+		Volume:      r.volume,
+		Spec:        r.replica.Spec,
+		ConfirmSpec: r.replica.ConfirmSpec,
+		ID:          VolumeID(state, vol),
+		Cluster:     state.Name,
+		Log:         r.replica.Log,
 		Admit: func(dir string, bytes int) error {
 			return r.replica.Space.Guard().AdmitIn(dir, bytes)
 		},

@@ -108,6 +108,8 @@ type Config struct {
 	Volume Volume
 	// Spec returns the volume's current configuration.
 	Spec func() *config.VolumeSpec
+	// ConfirmSpec is feature.Server.ConfirmSpec.
+	ConfirmSpec func(ctx context.Context) error
 	// ID identifies the volume among all that have ever existed. Cluster is its cluster's name.
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
@@ -161,16 +163,29 @@ func (js *Jobs) Run() {
 	abandoned := time.After(fileScratchLife)
 	defer js.reconcile(&config.VolumeSpec{}) // stops all jobs
 
+	// After a failure, orphans are looked for again when retryDrop fires.
+	var retryDrop <-chan time.Time
+	var postponed []string
+
 	for newLeader := true; js.ctx.Err() == nil; newLeader = false {
 		spec := js.Spec()
 		stopped, unmirrored := js.reconcile(spec)
-		if newLeader || stopped {
-			err := js.dropOrphans(spec, unmirrored, newLeader)
+		unmirrored = append(postponed, unmirrored...)
+		if newLeader || stopped || retryDrop != nil {
+			err := js.dropOrphans(unmirrored, newLeader)
 			js.warn("failed to delete the snapshots of former jobs", err)
+
+			postponed = nil
+			retryDrop = nil
+			if err != nil {
+				postponed = unmirrored
+				retryDrop = time.After(maxRetry)
+			}
 		}
 
 		select {
 		case <-js.ctx.Done():
+		case <-retryDrop:
 		case <-js.changed:
 		case <-abandoned:
 			err := js.dropScratch(fileScratchPrefix)
@@ -242,10 +257,21 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 // for the exports in unmirrored, whose mirror this leader saw being removed, because a new leader's
 // configuration may be out of date. The snapshots of a manual backup are deleted only if newLeader
 // is set, because that backup may otherwise still be running.
-func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLeader bool) error {
+func (js *Jobs) dropOrphans(unmirrored []string, newLeader bool) error {
 	all, err := js.Volume.Datasets()
 	if err != nil {
 		return err
+	}
+
+	// A job that only seems to be gone would have to send everything again.
+	var doubt error
+	confirm := sync.OnceFunc(func() { doubt = js.ConfirmSpec(js.ctx) })
+	confirmed := func(unneeded func() bool) bool {
+		if !unneeded() {
+			return false
+		}
+		confirm()
+		return doubt == nil && unneeded()
 	}
 
 	for _, info := range all {
@@ -253,24 +279,26 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLea
 			continue
 		}
 
-		mirrorRemoved := slices.Contains(unmirrored, info.Path) && spec.Mirror(info.Path) == nil
+		mirrorRemoved := func() bool {
+			return slices.Contains(unmirrored, info.Path) && js.Spec().Mirror(info.Path) == nil
+		}
 		isOrphan := func(snapshot *dataset.Snapshot) bool {
 			if snapshot.Owner == backupOwner {
 				// The owner names no job, so this is the snapshot of a manual backup.
 				return newLeader
 			}
 			if name, ok := strings.CutPrefix(snapshot.Owner, backupOwner); ok {
-				return !mayCover(js.Spec().Backup(name), &info)
+				return confirmed(func() bool { return !mayCover(js.Spec().Backup(name), &info) })
 			}
 
 			// A read-only export keeps the snapshot that its files are equal to.
-			return snapshot.Owner == mirrorOwner && mirrorRemoved && snapshot.ID != info.MatchingSnapshotID
+			return snapshot.Owner == mirrorOwner && snapshot.ID != info.MatchingSnapshotID && confirmed(mirrorRemoved)
 		}
 		if err := js.dropSnapshots(js.ctx, info.Path, isOrphan); err != nil {
 			return err
 		}
 	}
-	return nil
+	return doubt
 }
 
 // mayCover reports whether a backup job may need its snapshots of a dataset. spec is nil if the job

@@ -238,13 +238,14 @@ func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 	ctx, cancel := context.WithCancel(v.t.Context())
 	spec := v.spec.Clone()
 	jobs = New(ctx, Config{
-		Host:   NewHost(""),
-		Volume: v,
-		Spec:   func() *config.VolumeSpec { return &spec },
-		ID:     "id",
-		Note:   func(context.Context, string) {},
-		Warn:   func(string) {},
-		Log:    slog.New(slog.DiscardHandler),
+		ConfirmSpec: func(context.Context) error { return nil },
+		Host:        NewHost(""),
+		Volume:      v,
+		Spec:        func() *config.VolumeSpec { return &spec },
+		ID:          "id",
+		Note:        func(context.Context, string) {},
+		Warn:        func(string) {},
+		Log:         slog.New(slog.DiscardHandler),
 	})
 
 	var running sync.WaitGroup

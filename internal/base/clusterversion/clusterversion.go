@@ -16,10 +16,12 @@ const (
 	// Lower versions belong to builds before that release, and are refused.
 	Oldest = 17
 	// Newest is the newest version that this program supports, and that of a new cluster.
-	Newest = release11
+	Newest = release12
 
 	// release11 is the version of release 1.1, which all of its changes share.
 	release11 = 18
+	// release12 is the version of release 1.2.
+	release12 = 19
 )
 
 // RedactedMessages is the version from which no node quotes a secret in a message.
@@ -116,3 +118,13 @@ const StoredSecrets = release11
 // LockTestsRevoke makes LOCKT and NLM_TEST revoke the conflicting locks of clients whose leases
 // have expired. Release 1.0 reports the range as free, but lets those clients keep their locks.
 const LockTestsRevoke = release11
+
+// CarriedSettings numbers the revisions of a volume's settings, and keeps the newest one that the
+// volume has used in its own log.
+const CarriedSettings = release12
+
+// CommandCredentials makes a command carry its requester's credential, which apply checks.
+const CommandCredentials = release12
+
+// RelayedClusterLog lets the messages of the cluster's Raft group pass through a third node.
+const RelayedClusterLog = release12

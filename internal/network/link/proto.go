@@ -23,6 +23,9 @@ const (
 	// ProtoRelay carries a connection between two nodes that have no link to each other; see
 	// ServeRelay. It is open to nodes.
 	ProtoRelay = "holdfast/relay"
+	// ProtoRelayedRaft is like ProtoRaft inside a ProtoRelay connection. It carries only the
+	// messages of the cluster's own group, and needs clusterversion.RelayedClusterLog.
+	ProtoRelayedRaft = "holdfast/relayed-raft"
 	// ProtoJoin is HTTP for a node that asks to join. Such a node has no certificate yet, so any
 	// peer may connect.
 	ProtoJoin = "holdfast/join"
@@ -31,7 +34,7 @@ const (
 // access returns the access level for a protocol.
 func access(proto string) identity.Access {
 	switch proto {
-	case ProtoRaft, ProtoNFS, ProtoRelay:
+	case ProtoRaft, ProtoNFS, ProtoRelay, ProtoRelayedRaft:
 		return identity.Nodes
 	case ProtoAPI:
 		return identity.Members

@@ -32,6 +32,27 @@ type Relay struct {
 	Addr string
 }
 
+// DialRelayed connects to a node through one of its relays, and never directly.
+func (d *Dialer) DialRelayed(ctx context.Context, node uint64, relays []Relay, proto string) (*Conn, error) {
+	if len(relays) == 0 {
+		return nil, fmt.Errorf("no other node can relay a connection to node %d", node)
+	}
+
+	var routes []route
+	for _, relay := range relays {
+		routes = append(routes, d.relayed(relay, node, proto))
+	}
+	conn, err := firstRoute(ctx, routes)
+	if err != nil {
+		// The error is not wrapped, because a relay's refusal must not pass for the target's.
+		return nil, fmt.Errorf("connect to node %d through another node: %v", node, err)
+	}
+
+	conn.tookDetour = true
+	d.trackDetour(conn)
+	return conn, nil
+}
+
 // relayed returns the route to a node through a relay.
 func (d *Dialer) relayed(via Relay, node uint64, proto string) route {
 	return func(ctx context.Context, _ func()) (*Conn, error) {

@@ -96,7 +96,7 @@ func (n *founder) start(opened func()) {
 
 	peerTransport, err := transport.New(transport.Config{ID: 1, Dial: noPeers{}.dial, Logger: quiet}, listener)
 	n.must(err)
-	n.must(n.Join(peerTransport, hints))
+	n.must(n.Join(peerTransport, peerTransport /* relayed */, hints))
 	n.Start()
 
 	var running sync.WaitGroup

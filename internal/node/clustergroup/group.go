@@ -17,11 +17,13 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -54,6 +56,8 @@ type Config struct {
 	// SegmentBytes replaces the size of the log's segments, unless it is 0. It is for tests, which
 	// must then keep their commands smaller than that.
 	SegmentBytes int64
+	// WrapLog, if not nil, wraps the log. It is for tests.
+	WrapLog func(durable.Log) durable.Log
 	// Fail is called with errors that must stop the node.
 	Fail func(error)
 	// Note records an event in the background, as soon as the cluster can accept it.
@@ -84,6 +88,13 @@ func Timing(t config.Timing) core.Timing {
 // segmentBytes is the segment size of the cluster's log, whose entries are small and few.
 const segmentBytes = 4 << 20
 
+// Little of the log is kept for a node that is behind. Each command takes time in proportion to the
+// state, so replaying a long history would take minutes, whereas a snapshot is one file.
+const (
+	retainBytes    = 64 << 10
+	catchUpEntries = 128
+)
+
 // maxEntryBytes leaves space for the log's headers. The log fails on an entry that does not fit in
 // a segment, so a larger command must be rejected beforehand.
 const maxEntryBytes = segmentBytes - 64<<10
@@ -96,11 +107,12 @@ type Member struct {
 	// Changes is signaled when the cluster state or this node's activity changes.
 	Changes *wait.Changes
 
+	ctx     context.Context // canceled when the node stops
 	cfg     Config
 	machine *cluster.Machine
 	wal     *wal.Log
 	replica *replica.Replica
-	group   *transport.Group
+	link    groupLink
 	pace    *pace.Meter
 	// leading is set while this node is the leader and ready to execute commands.
 	leading    atomic.Bool
@@ -112,6 +124,11 @@ type Member struct {
 	// aloneDecision is the pending decision to continue alone, or nil if there is none.
 	aloneDecision atomic.Pointer[aloneDecision]
 
+	// needRelay lists the nodes that are to be reached through a third one; see chooseRelayed.
+	needRelay        atomic.Pointer[[]uint64]
+	needRelayChanges wait.Changes
+	recency          replica.Recency
+
 	commands commands
 	seal     seal
 	waiter   *capacity.Waiter
@@ -122,6 +139,7 @@ type Member struct {
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	dir := join.Dir(cfg.Data)
 	member := &Member{
+		ctx:     ctx,
 		cfg:     cfg,
 		Changes: new(wait.Changes),
 		pace:    pace.From(ctx),
@@ -153,7 +171,8 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 func (g *Member) HasHistory() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
 
 // Join creates this node's replica in the group. The replica is inactive until Start is called.
-func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
+// relayed comes from RelayedTransport.
+func (g *Member) Join(direct, relayed *transport.Transport, hints join.Hints) error {
 	// Until the cluster state arrives, take the timing settings from the hints that were saved when
 	// the node created or joined the cluster.
 	timing := hints.Timing
@@ -172,7 +191,12 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 		return err
 	}
 
-	var link groupLink
+	var log durable.Log = g.waiter.WrapLog(g.wal)
+	if wrap := g.cfg.WrapLog; wrap != nil {
+		log = wrap(log)
+	}
+
+	g.link = groupLink{direct: direct, relayed: relayed}
 	g.replica, err = replica.New(replica.Config{
 		ID:    member,
 		Peers: []transport.MemberID{1}, // the group began with the cluster's first node
@@ -180,11 +204,11 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 		// The witness needs the state to know the nodes and its volumes. It holds no file data.
 		WitnessState:    true,
 		Timing:          Timing(timing),
-		Log:             g.waiter.WrapLog(g.wal),
+		Log:             log,
 		Meta:            meta,
 		Incarnations:    g.cfg.Ledger.Incarnations(cluster.OwnGroup),
 		StateMachine:    stateMachine,
-		Transport:       &link,
+		Transport:       &g.link,
 		Clock:           g.cfg.Clock,
 		Seed:            g.cfg.Clock.Random(),
 		Ticks:           g.cfg.Ticks,
@@ -193,8 +217,10 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 		Fatal:           g.waiter.Fail,
 		Logger:          g.cfg.Log.With("raft", "cluster"),
 		Name:            func(member transport.MemberID) string { return g.State().NodeName(member.Node()) },
-		RetainBytes:     segmentBytes,
-		CheckpointBytes: segmentBytes,
+		RetainBytes:     retainBytes,
+		RetainMaxBytes:  retainBytes,
+		CatchUpEntries:  catchUpEntries,
+		CheckpointBytes: retainBytes,
 	})
 	if err != nil {
 		return err
@@ -203,15 +229,10 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 	if err := g.cfg.Ledger.Add(cluster.OwnGroup, ledger.Entry{}); err != nil {
 		return err
 	}
-	link.Group = network.Join(cluster.OwnGroup, member, g.replica)
-	g.group = link.Group
+	g.link.directGroup = direct.Join(cluster.OwnGroup, member, g.replica)
+	g.link.relayedGroup = relayed.Join(cluster.OwnGroup, member, g.replica)
 	return nil
 }
-
-// groupLink connects the group to the other nodes. It is filled in after the replica is created,
-// because joining the transport requires the replica. That is safe because the replica sends
-// nothing before it is started.
-type groupLink struct{ *transport.Group }
 
 // Start starts this node's participation in the group.
 func (g *Member) Start() {
@@ -273,9 +294,7 @@ func (g *Member) Close() error {
 	var errs []error
 	if g.replica != nil {
 		errs = append(errs, g.replica.Close())
-		if g.group != nil {
-			g.group.Leave()
-		}
+		g.link.leave()
 		if _, err := g.machine.Checkpoint(context.Background()); err != nil {
 			errs = append(errs, err)
 		}
@@ -389,6 +408,7 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 	defer cancel()
 
 	cmd.By = requester
+	cmd.Credential = cluster.Credential{} // only the leader sets it
 	if cmd.ID == "" {
 		cmd.ID = clock.ID() // reused for each attempt, so that the command takes effect once
 	}
@@ -461,6 +481,15 @@ func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command)
 		}
 	}
 
+	// The state machine decides on the credential, in the order of the log. Until the upgrade is
+	// final, the leader's state is the next best thing.
+	credential := apiserver.CallerOf(ctx).Credential
+	if g.State().Version >= clusterversion.CommandCredentials {
+		cmd.Credential = credential
+	} else if err := credential.Check(g.State()); err != nil {
+		return cluster.Result{}, err
+	}
+
 	cmd.Edits = cluster.EditsOf(g.State(), &cmd)
 	return g.Propose(ctx, cmd)
 }
@@ -482,20 +511,8 @@ func (g *Member) forward(ctx context.Context, requester string, cmd cluster.Comm
 		return cluster.Result{}, core.ErrNotLeader
 	}
 
-	// A leader that hangs or has lost its power never closes the connection, so the request is
-	// canceled as soon as another node leads.
-	leaderAtStart := g.Leader()
-	replaced := func() bool {
-		current := g.Leader()
-		return current != 0 && current != leaderAtStart && current != leader
-	}
-	asking, stop := context.WithCancel(ctx)
+	asking, stop := g.whileLeads(ctx, leader)
 	defer stop()
-	go func() {
-		defer stop()
-		_ = g.Changes.Until(asking, replaced) // an error means that the request has ended
-	}()
-
 	result, err := client.Do(asking, cmd)
 	lost := errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	if lost && ctx.Err() == nil {

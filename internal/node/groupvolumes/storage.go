@@ -249,7 +249,7 @@ func (s *storage) reconcile(state *cluster.State) {
 
 		server, previousErr := s.server(vol.ID)
 		if server != nil {
-			server.Configure(vol)
+			server.Configure()
 			continue
 		}
 

@@ -77,7 +77,7 @@ func (t *Transport) serve(conn *link.Conn) {
 
 	// The source is where to look for a peer that is not at its configured address (fallbackAddr).
 	// The count keeps a peer that is still connected from being reported as dead (onRefused).
-	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
+	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() && !t.cfg.Relayed {
 		sender.sourceIP.Store(&from)
 	}
 	// A side connection may stay open for orphanTimeout after the peer's death.

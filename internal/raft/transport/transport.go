@@ -53,6 +53,9 @@ type Config struct {
 	// full-size segments.
 	Paths        *link.Paths
 	DialFullSize func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
+	// Relayed means that all connections pass through third nodes, so that their source addresses
+	// say nothing about where the peers are.
+	Relayed bool
 	// Pace is the node's meter. It may be nil.
 	Pace *pace.Meter
 	// QueueBytes bounds the entries that wait to be sent to one peer. The default is

@@ -27,6 +27,7 @@ func (Plugin) Open(_ context.Context, replica *feature.Replica) feature.Feature 
 	opened.keeper = NewKeeper(Config{
 		Volume:      replica.Volume,
 		Spec:        replica.Spec,
+		ConfirmSpec: replica.ConfirmSpec,
 		Exec:        opened.execScheduled,
 		BytesToFree: replica.Space.Lacks,
 		Receiving:   replica.Receiving,

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -43,6 +44,8 @@ type Config struct {
 	Volume Volume
 	// Spec returns the volume's configuration, which is replaced as a whole when it changes.
 	Spec func() *config.VolumeSpec
+	// ConfirmSpec is feature.Server.ConfirmSpec.
+	ConfirmSpec func(ctx context.Context) error
 	// Exec executes a command through the volume's log.
 	Exec func(ctx context.Context, cmd dataset.Command) error
 	// BytesToFree returns the bytes that must be freed to end an alert about space, or 0.
@@ -276,10 +279,20 @@ func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, no
 		changed = append(changed, s.take(ctx, batch, now)...)
 	}
 
+	// Doubt about the settings postpones the deletions, but not the new snapshots.
+	confirm := sync.OnceValue(func() error { return s.ConfirmSpec(ctx) })
 	for _, export := range changed {
 		// Plan again, because the new snapshots count toward those that are kept.
 		_, drop := s.plan(ctx, export, now)
 		for _, name := range drop {
+			if err := confirm(); err != nil {
+				s.noteError(export.Path, fmt.Errorf("old snapshots are kept for now: %w", err))
+				break
+			}
+			if current := s.Spec().Export(export.Path); current == nil || current.Snapshots != export.Snapshots {
+				break // the next pass follows the new schedule
+			}
+
 			err := s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: export.Path, Name: name}})
 			s.noteError(export.Path, unlessGone(err))
 		}

@@ -277,6 +277,7 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
 	keeper := NewKeeper(Config{
+		ConfirmSpec: func(context.Context) error { return nil },
 		BytesToFree: func() uint64 { return 0 },
 		Volume:      f,
 		Spec:        func() *config.VolumeSpec { return &f.spec },

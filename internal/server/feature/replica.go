@@ -53,6 +53,10 @@ type Server interface {
 	// acknowledged changes when f begins.
 	ReadAsLeader(ctx context.Context, f func(ctx context.Context, v *volume.Volume) error) error
 
+	// ConfirmSpec returns nil once Replica.Spec is at least as new as every change that was
+	// acknowledged before the call. Whatever deletes by the settings calls it first, reads them
+	// afterward, and postpones its work if it fails.
+	ConfirmSpec(ctx context.Context) error
 	// HasLease reports whether this node is the leader and holds the lease.
 	HasLease() bool
 	// IsServing reports whether this node is the leader, holds the lease, and admits clients.
@@ -80,7 +84,8 @@ type Server interface {
 
 // Cluster connects a replica to the rest of the cluster.
 type Cluster interface {
-	// State returns this node's view of the cluster state.
+	// State returns this node's view of the cluster state, which may be arbitrarily old. The
+	// volume's settings come from Replica.Spec instead.
 	State() *cluster.State
 	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)

@@ -72,15 +72,18 @@ type Report struct {
 	// Missing is the number of bytes that the replica has yet to fetch. It has fetched Fetched
 	// bytes, recently at Rate bytes per second.
 	Missing, Fetched, Rate uint64
+	// Count is the cluster.State.Count of the node's cluster state, or 0 if it is unknown.
+	Count uint64
 }
 
 // numbers and flags list the fields in the order of the encoding. A later release may only append
 // to them: a reader ignores what it does not know, and takes what is missing as zero.
-func (r *Report) numbers() [25]*uint64 {
+func (r *Report) numbers() [26]*uint64 {
 	return [...]*uint64{
 		&r.Free, &r.Total, &r.Reserve, &r.Files, &r.AllFiles, &r.Ceiling, &r.Brim, &r.Share, &r.LogEnd,
 		&r.DigestIndex, &r.Checked, &r.Repaired, &r.Lost, &r.Obstacles, &r.Reaches, &r.Missing, &r.Fetched, &r.Rate,
 		&r.Fast.Free, &r.Fast.Total, &r.Fast.Reserve, &r.Fast.Files, &r.Fast.AllFiles, &r.Fast.Ceiling, &r.Fast.Brim,
+		&r.Count,
 	}
 }
 

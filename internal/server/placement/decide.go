@@ -34,6 +34,8 @@ const (
 	Rebuild
 	// Publication means that the leader cannot publish the volume's address.
 	Publication
+	// Obsolescence means that the leader's node is behind in the cluster's log.
+	Obsolescence
 	// Evacuation means that the leader's node is in standby or leaving.
 	Evacuation
 	// Failback means that a preferred node has been eligible to lead for long enough.
@@ -62,13 +64,14 @@ var policies = [causes]struct {
 	Unsound:      {tolerates: lastResort, backoff: noBackoff},
 	Rebuild:      {tolerates: lastResort, backoff: noBackoff},
 	Publication:  {tolerates: Tolerable, backoff: afterSuspicion},
+	Obsolescence: {tolerates: Tolerable, backoff: noBackoff},
 	Evacuation:   {tolerates: Tolerable, backoff: noBackoff},
 	Failback:     {tolerates: 0, backoff: noBackoff},
 	Connectivity: {tolerates: 0, backoff: afterSuspicion},
 	Requested:    {tolerates: Tolerable, backoff: noBackoff},
 	// Exclude successors that would themselves want to step down, because they would transfer
 	// leadership back before the process has exited.
-	Shutdown: {tolerates: overridable | Lagging, backoff: noBackoff},
+	Shutdown: {tolerates: overridable | Lagging | Outdated, backoff: noBackoff},
 }
 
 // Decision describes whether and where leadership should move.
@@ -97,7 +100,7 @@ const linkDelay = 3 * time.Second
 // a successor and is not in its back-off wins.
 func Decide(facts *Facts, history *History) Decision {
 	rules := []func(*Facts, *History) Decision{
-		stall, network, soundness, publication, evacuation, failback, connectivity,
+		stall, network, soundness, publication, obsolescence, evacuation, failback, connectivity,
 	}
 
 	// If no rule moves leadership, the first that has a cause explains why it stays.
@@ -144,7 +147,7 @@ func DecideRequest(facts *Facts, node uint64) (decision Decision, waitable bool)
 		return Decision{To: to, Cause: Requested, Why: "as requested"}, false
 	}
 
-	waitable = len(narrowed.candidates(tolerated|Transient)) > 0
+	waitable = len(narrowed.candidates(tolerated|Transient|Outdated)) > 0
 	return Decision{Cause: Requested, Why: narrowed.objections(tolerated)}, waitable
 }
 
@@ -293,6 +296,14 @@ func soundness(facts *Facts, _ *History) Decision {
 func publication(facts *Facts, _ *History) Decision {
 	if facts.Leader.Reasons&Unpublished != 0 {
 		return facts.chooseSuccessor(Publication, facts.describe(facts.Leader.Node, Unpublished))
+	}
+	return Decision{}
+}
+
+// obsolescence moves leadership away from a node that does not learn of changes to the settings.
+func obsolescence(facts *Facts, _ *History) Decision {
+	if facts.Leader.Reasons&Outdated != 0 {
+		return facts.chooseSuccessor(Obsolescence, facts.describe(facts.Leader.Node, Outdated))
 	}
 	return Decision{}
 }

@@ -70,6 +70,7 @@ func (w *world) facts() *Facts {
 	f.Network = w.network
 	f.Stall = w.stall
 	f.Allowance = w.allowance
+	f.MarkOutdated(2 /* due */)
 	return f
 }
 
@@ -95,6 +96,7 @@ var faults = map[Reasons]func(w *world, node uint64){
 	FullDisk:    obstacle(FullDisk),
 	SlowDisk:    obstacle(SlowDisk),
 	Starved:     obstacle(Starved),
+	Outdated:    func(w *world, node uint64) { w.reports[node].Count = 1 },
 	Standby:     func(w *world, node uint64) { w.state.Node(node).Standby = true },
 	Leaving:     func(w *world, node uint64) { w.state.Node(node).Leaving = true },
 	Partial:     obstacle(Partial),
@@ -149,7 +151,7 @@ func TestSuccessor(t *testing.T) {
 	const (
 		minor = FullDisk | SlowDisk | Starved
 		past  = Stalled | Shunned | Unpublished
-		away  = Standby | Leaving | Partial
+		away  = Standby | Leaving | Partial | Outdated
 	)
 	for _, tt := range []struct {
 		name   string
@@ -160,6 +162,7 @@ func TestSuccessor(t *testing.T) {
 		{"standby", decide(func(w *world) { faults[Standby](w, a) }), Evacuation, minor},
 		{"removal", decide(func(w *world) { w.volume.Members = []uint64{b, c} }), Evacuation, minor},
 		{"a failing agent", decide(func(w *world) { faults[Unpublished](w, a) }), Publication, minor},
+		{"old settings", decide(func(w *world) { faults[Outdated](w, a) }), Obsolescence, minor},
 		{"move", request(0), Requested, minor},
 		{"move to b", request(b), Requested, minor | past},
 		{"failback", decide(func(w *world) {
@@ -186,7 +189,7 @@ func TestSuccessor(t *testing.T) {
 		},
 		{
 			"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts(), "it is stopping") },
-			Shutdown, minor | past | Lagging,
+			Shutdown, minor | past | Lagging | Outdated,
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -35,6 +35,8 @@ type Member struct {
 	missesNetwork bool
 	// diskDistrusted is as in core.PeerStatus.
 	diskDistrusted bool
+	// count is peerreport.Report.Count.
+	count uint64
 }
 
 // Facts is a snapshot of a volume leader's knowledge.
@@ -84,6 +86,8 @@ func Gather(
 func (f *Facts) member(node uint64, report *peerreport.Report) Member {
 	// Reaches is one more than the number of links, so its zero value becomes unknownLinks.
 	member := Member{Node: node, Reasons: Reasons(report.Obstacles) & obstacles, Links: int(report.Reaches) - 1}
+
+	member.count = report.Count
 
 	configured := f.State.Node(node)
 	if configured == nil || configured.Leaving || !slices.Contains(f.Volume.Members, node) {
@@ -145,6 +149,21 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 		member.Reasons |= Lagging
 	}
 	return member
+}
+
+// MarkOutdated gives the reason Outdated to the members whose cluster state has a Count below due.
+// A member of an older release reports none, and is not marked.
+func (f *Facts) MarkOutdated(due uint64) {
+	mark := func(member *Member) {
+		if member.count != 0 && member.count < due {
+			member.Reasons |= Outdated
+		}
+	}
+
+	mark(&f.Leader)
+	for i := range f.Others {
+		mark(&f.Others[i])
+	}
 }
 
 // Other returns the member on the given node, or nil if there is none or it is the leader.

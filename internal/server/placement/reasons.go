@@ -60,6 +60,9 @@ const (
 	Witness
 	// Starved means that the member's process is short of CPU or keeps being paused.
 	Starved
+	// Outdated means that the member's node is behind in the cluster's log, so that changes to the
+	// volume's settings would not take effect.
+	Outdated
 )
 
 // Classes of reasons. Each includes the ones before it.
@@ -73,7 +76,7 @@ const (
 	overridable = Tolerable | Stalled | Shunned | Unpublished
 	// A member with only lastResort reasons is still better than a leader that is failing its
 	// clients.
-	lastResort = overridable | Standby | Leaving | Partial
+	lastResort = overridable | Standby | Leaving | Partial | Outdated
 	// A member with only desperate reasons is still better than having no leader.
 	desperate = lastResort | Lagging | Isolated | Incomplete | Damaged
 
@@ -92,7 +95,10 @@ func (r Reasons) within(class Reasons) bool { return r&^class == 0 }
 // severity returns a number that is smaller for the better choice of leader.
 func (r Reasons) severity() Reasons {
 	if r&Starved != 0 {
-		return r&^Starved | SlowDisk // it delays clients in the same way
+		r = r&^Starved | SlowDisk // it delays clients in the same way
+	}
+	if r&Outdated != 0 {
+		r = r&^Outdated | Leaving // it would have to hand over again too
 	}
 	return r
 }
@@ -123,6 +129,7 @@ var descriptions = []struct {
 	{Shunned, "shunned", "clients recently could not reach node $node"},
 	{Stalled, "stalled", "node $node recently kept clients waiting"},
 	{Partial, "partial", "node $node cannot reach all networks in which the volume has addresses"},
+	{Outdated, "outdated", "node $node lacks the cluster's newest settings"},
 	{Leaving, "leaving", "node $node is being removed from the volume"},
 	{Standby, api.ReasonStandby, "node $node is in standby"},
 	{Starved, "starved", "node $node is short of CPU or is being paused"},

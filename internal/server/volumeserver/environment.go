@@ -9,6 +9,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/pace"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
@@ -23,8 +24,10 @@ type environment struct {
 	dir    string // holds the replica's files
 	// memoryGroup stands for this server in the pools of the node's memory.
 	memoryGroup uint32
-	// spec is the volume's configuration. It is replaced as a whole.
-	spec *atomic.Pointer[config.VolumeSpec]
+	// inForce holds the volume's settings in effect, and spec the configuration among them. Each is
+	// replaced as a whole, and spec only if it differs.
+	inForce *atomic.Pointer[cluster.Settings]
+	spec    *atomic.Pointer[config.VolumeSpec]
 
 	host     Host
 	log      *slog.Logger

@@ -121,6 +121,8 @@ func (a featureAdapter) ReadAsLeader(ctx context.Context, f func(context.Context
 	return a.server.readAsLeader(ctx, f)
 }
 
+func (a featureAdapter) ConfirmSpec(ctx context.Context) error { return a.server.settings.confirm(ctx) }
+
 func (a featureAdapter) HasLease() bool { return a.server.replica.Serving() }
 
 func (a featureAdapter) IsServing() bool { return a.server.IsServing() }

@@ -39,16 +39,20 @@ import (
 type soloHost struct {
 	Host  // only the methods below are called
 	ctx   context.Context
-	state *cluster.State
+	state atomic.Pointer[cluster.State]
 	ticks replica.Ticks
 }
 
-func (h *soloHost) State() *cluster.State       { return h.state }
+func (h *soloHost) State() *cluster.State       { return h.state.Load() }
 func (h *soloHost) Note(event.Event)            {}
 func (h *soloHost) Report(cluster.Report)       {}
 func (h *soloHost) Changed()                    {}
 func (h *soloHost) PeerAddresses() []netip.Addr { return nil }
 func (h *soloHost) Run(f func(context.Context)) { go f(h.ctx) }
+
+func (h *soloHost) Confirm(context.Context) (cluster.Confirmed, error) {
+	return cluster.Confirmed{State: h.State()}, nil
+}
 
 func (h *soloHost) NewReplica(_ *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	cfg.ID = 1
@@ -79,7 +83,8 @@ func soloVolume(t *testing.T, plugins ...feature.Plugin) (context.Context, *clus
 		Volumes: []cluster.Volume{{ID: 1, Handle: 1, Spec: spec}},
 	}
 
-	host := &soloHost{ctx: ctx, state: state}
+	host := &soloHost{ctx: ctx}
+	host.state.Store(state)
 	network := address.NewHost(machine, log)
 	t.Cleanup(func() { _ = network.Close() })
 
@@ -208,11 +213,16 @@ func TestFeatureLifeCycle(t *testing.T) {
 			t.Errorf("the feature got %d ticks in 10 seconds, want 10", got)
 		}
 
-		server.Configure(v)
+		server.Configure()
 		plugin.expect(t)
 		resized := *v
 		resized.Spec.Size = 1_000_000_000
-		server.Configure(&resized)
+		server.host.(*soloHost).state.Store(&cluster.State{
+			Version: server.host.State().Version,
+			Nodes:   server.host.State().Nodes,
+			Volumes: []cluster.Volume{resized},
+		})
+		server.Configure()
 		plugin.expect(t, "Configure, size: 1000000000")
 
 		// A single member never loses an election, so these events stand in for one.

@@ -46,6 +46,9 @@ import (
 // Host is the interface that a volume's server needs from its process.
 type Host interface {
 	feature.Cluster
+	// Confirm returns a cluster state that has every command that was acknowledged before the call.
+	// It fails if a majority of the nodes does not confirm one within about a second.
+	Confirm(ctx context.Context) (cluster.Confirmed, error)
 
 	// Report records a failover report in the background, as soon as the cluster can accept it.
 	Report(r cluster.Report)

@@ -34,7 +34,9 @@ type kerberos struct {
 }
 
 // configure applies a volume's keytab and rules.
-func (k *kerberos) configure(vol *cluster.Volume) {
+func (k *kerberos) configure(settings *cluster.Settings) {
+	vol := &cluster.Volume{Spec: settings.Spec, Keys: settings.Keys}
+
 	var rules []exportfs.Principal
 	for _, text := range vol.Spec.Principals {
 		// The cluster has validated the rules.

@@ -143,6 +143,7 @@ func (ld *leadership) Prepare(term uint64) {
 	ld.work.Go(func() {
 		defer close(reconcileDone)
 
+		ld.awaitClusterState(leading)
 		ld.publishUntilKeyed(leading)
 		ld.space.decide(ld.replica.Status())
 		if front := ld.newNFS4Leader(leading); front != nil {
@@ -157,19 +158,45 @@ func (ld *leadership) Prepare(term uint64) {
 	})
 }
 
-// publishUntilKeyed publishes the exports, and tries again until the volume has its secret or the
-// term has ended. Outdated exports can be corrected while clients are served. Without its secret, a
-// new volume would give them a server identity and file handles that do not last.
+// outdatedTimeout is how long awaitClusterState keeps clients waiting. Normally another member has
+// taken over long before.
+const outdatedTimeout = 5 * time.Second
+
+// awaitClusterState waits while another member has a newer cluster state than this node, unless the
+// volume carries its settings. Until an upgrade is final, that is the only sign that this node
+// would admit clients by old settings.
+func (ld *leadership) awaitClusterState(leading *tenure) {
+	if ld.volume.Settings().Revision > 0 {
+		return
+	}
+
+	limited, cancel := context.WithTimeout(leading.ctx, outdatedTimeout)
+	defer cancel()
+	_ = ld.replica.News().Until(limited, func() bool { // old settings are better than an outage
+		raft := ld.replica.Status()
+		return ld.host.State().Count >= newestCount(&raft)
+	})
+}
+
+// publishUntilKeyed publishes the settings and the exports, and tries again until the volume has
+// its settings and its secret, or the term has ended. Outdated exports can be corrected while
+// clients are served. Without its secret, a new volume would give them a server identity and file
+// handles that do not last.
 func (ld *leadership) publishUntilKeyed(leading *tenure) {
 	const retryPause = 100 * time.Millisecond
+
 	for leading.ctx.Err() == nil {
-		err := ld.reconciler.publishExports(leading.term)
+		settingsErr := ld.reconciler.publishSettings(leading.term)
+		err := settingsErr
+		if err == nil {
+			err = ld.reconciler.publishExports(leading.term)
+		}
+
 		worthWarning := err != nil && leading.ctx.Err() == nil && ld.replica.leads(leading.term)
 		if worthWarning {
 			ld.log.Warn("failed to publish the exports; retrying", "err", err)
 		}
-
-		if ld.volume.Handles().Keyed() {
+		if settingsErr == nil && ld.volume.Handles().Keyed() {
 			return
 		}
 		wait.Pause(leading.ctx, retryPause)

@@ -32,6 +32,8 @@ type mover struct {
 	monitor   *monitor.Monitor
 	damage    *damage
 	stalls    *stalls
+
+	counts counts
 }
 
 // moveOnRequest implements peerapi.OpTransfer for a user. If the name of the target node is empty,
@@ -303,6 +305,7 @@ func (mv *mover) factsOf(state *cluster.State, vol *cluster.Volume, raft *core.S
 
 	facts := placement.Gather(time.Now(), state, vol, &own, raft)
 	facts.Allowance = pace.From(mv.ctx).Allowance()
+	facts.MarkOutdated(mv.counts.due())
 	if mv.isServing() {
 		facts.Network = mv.monitor.Observation()
 		if stall := mv.stalls.current.Load(); stall != nil {

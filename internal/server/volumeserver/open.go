@@ -72,8 +72,8 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 	}
 
 	server.connect(cfg, programs)
-	server.kerberos.configure(vol)
-	server.tls.configure(vol)
+	server.kerberos.configure(server.inForce.Load())
+	server.tls.configure(server.inForce.Load())
 	server.requests.limiter.Configure(&vol.Spec)
 
 	// Other nodes can reach the parts from here on.
@@ -100,6 +100,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		number:   vol.ID,
 		name:     name,
 		dir:      cfg.Dir,
+		inForce:  new(atomic.Pointer[cluster.Settings]),
 		spec:     new(atomic.Pointer[config.VolumeSpec]),
 		host:     cfg.Host,
 		log:      log,
@@ -108,6 +109,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		work:     &tasks{ctx: ctx},
 	}
 	env.memoryGroup = memory.From(ctx).OpenGroup()
+	env.inForce.Store(cluster.SettingsOf(cfg.Host.State(), vol))
 	env.spec.Store(&vol.Spec)
 
 	server := &Server{
@@ -223,6 +225,18 @@ func (s *Server) connect(cfg *Config, programs []volume.Program) {
 
 	s.dataWriter = s.newDataWriter(cfg)
 	s.connectGateway(cfg, programs)
+	s.settings = &settings{
+		environment:    s.environment,
+		volume:         s.volume,
+		replica:        s.replica,
+		gate:           s.gate,
+		changes:        &s.changes,
+		maxBytes:       maxSettingsBytes(cfg.SegmentBytes),
+		use:            s.useSettings,
+		kick:           s.kick,
+		carriedChanged: make(chan struct{}, 1),
+		cached:         s.inForce.Load(),
+	}
 	s.connectStorage(cfg)
 	s.connectNetwork(cfg)
 	s.connectRequests(cfg)
@@ -485,6 +499,7 @@ func (s *Server) connectLeadership(cfg *Config, programs []volume.Program) {
 		healer:      s.healer,
 		changes:     &s.changes,
 		features:    &s.features,
+		settings:    s.settings,
 		exports:     s.access.exports,
 		peerSpace:   s.peerSpace,
 		checker:     s.checker,

@@ -29,6 +29,7 @@ func Routes(router *leader.Router) []apiserver.Route {
 
 		leader.Handle(router, peerapi.OpCheckExports, (*Server).checkExports),
 		leader.Handle(router, peerapi.OpAwaitExport, (*Server).awaitExport),
+		leader.Handle(router, peerapi.OpAwaitSettings, (*Server).awaitSettings),
 	}
 }
 

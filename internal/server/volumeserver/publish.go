@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"sort"
@@ -31,7 +32,7 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 	var faults []api.Fault
 	have := rc.volume.Exports()
 	configured := rc.exports.Exports()
-	referrals := rc.referrals()
+	referrals := rc.inForce.Load().Referrals
 
 	want := make([]schema.ExportSpec, 0, len(configured))
 	for i := range configured {
@@ -67,20 +68,6 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 	return want
 }
 
-// referrals returns where the configured referrals lead at present, by path.
-func (rc *reconciler) referrals() map[string]exportfs.Referral {
-	all := map[string]exportfs.Referral{}
-	state := rc.host.State()
-	spec := rc.spec.Load()
-
-	for i := range spec.Exports {
-		if e := &spec.Exports[i]; e.Refer != "" {
-			all[e.Path] = e.Referral(state.VolumeSpec)
-		}
-	}
-	return all
-}
-
 // exportIn returns the export with the given path from a volume's table, or nil.
 func exportIn(table []schema.Export, path string) *schema.Export {
 	i := sort.Search(len(table), func(i int) bool { return table[i].Path >= path })
@@ -95,9 +82,7 @@ type exportTables struct {
 	configured []exportfs.Export
 	replicated []schema.Export
 	spec       *config.VolumeSpec
-	// revision is that of the cluster's configuration, on which referrals depend.
-	revision     uint64
-	hasReferrals bool
+	referrals  map[string]exportfs.Referral
 }
 
 // same reports whether two slices are the same in memory.
@@ -111,7 +96,7 @@ func same[T any](a, b []T) bool {
 // unchangedSince reports whether the tables, and all that they depend on, are those of last.
 func (t *exportTables) unchangedSince(last *exportTables) bool {
 	sameTables := same(last.configured, t.configured) && same(last.replicated, t.replicated)
-	sameReferrals := !last.hasReferrals || last.revision == t.revision
+	sameReferrals := maps.Equal(last.referrals, t.referrals)
 	return sameTables && last.spec == t.spec && sameReferrals
 }
 
@@ -123,13 +108,12 @@ func (rc *reconciler) publishExports(term uint64) error {
 		configured: rc.exports.Exports(),
 		replicated: rc.volume.Exports(),
 		spec:       rc.spec.Load(),
-		revision:   rc.host.State().Revision,
+		referrals:  rc.inForce.Load().Referrals,
 	}
 	if last := rc.matchedTables.Load(); last != nil && tables.unchangedSince(last) {
 		return nil
 	}
 
-	tables.hasReferrals = len(rc.referrals()) > 0
 	// The last comparison no longer holds. The tables are remembered again only if they agree.
 	rc.matchedTables.Store(nil)
 	want := rc.exportTable()
@@ -139,6 +123,14 @@ func (rc *reconciler) publishExports(term uint64) error {
 			rc.matchedTables.Store(tables)
 		}
 		return nil
+	}
+
+	// Removing an export makes its handles stale, so settings without a revision must be confirmed.
+	if rc.inForce.Load().Revision == 0 && rc.volume.Handles().Keyed() {
+		if err := rc.settings.confirm(rc.ctx); err != nil {
+			return err
+		}
+		want = rc.exportTable()
 	}
 
 	limited, cancel := context.WithTimeout(rc.ctx, publishTimeout)
@@ -186,6 +178,18 @@ func (rc *reconciler) isPublished(want []schema.ExportSpec) bool {
 		return spec.Path == have.Path && sameSettings && spec.Quota.Equal(&have.Quota)
 	}
 	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), matches)
+}
+
+// publishSettings makes the volume carry the newest settings that this node knows, and puts them
+// into effect.
+func (rc *reconciler) publishSettings(term uint64) error {
+	// Settings need a version that knows their entry.
+	if rc.volume.Version() < clusterversion.CarriedSettings {
+		if err := rc.publishVersion(); err != nil {
+			return err
+		}
+	}
+	return rc.settings.publish(term)
 }
 
 // publishSizeLimit sets the replicated size limit to the configured value.

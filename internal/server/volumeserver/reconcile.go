@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -38,6 +39,7 @@ type reconciler struct {
 	healer    *heal.Healer
 	changes   *wait.Changes
 	features  *featureSet
+	settings  *settings
 	exports   *export.Table
 	peerSpace *peerSpace
 	checker   *checker
@@ -79,12 +81,16 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 	}
 
 	// A setting that cannot be published does not hold back the others.
+	settingsErr := rc.publishSettings(term)
 	exportsErr := rc.publishExports(term)
 	limitErr := rc.publishSizeLimit()
 	versionErr := rc.publishVersion()
 	budgetErr := rc.publishStateLimit()
 	rc.problems.SetResult(api.FaultNotInEffect, publishSetting,
-		errors.Join(exportsErr, limitErr, versionErr, budgetErr))
+		errors.Join(settingsErr, exportsErr, limitErr, versionErr, budgetErr))
+	if err := rc.settings.giveBack(ctx); err != nil {
+		return fmt.Errorf("give the volume's settings back to the cluster: %w", err)
+	}
 
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
 	// to the next leader.
@@ -142,7 +148,24 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 		}
 	}
 
+	// An old cluster state may lack the members that hold the newest copies.
+	if err := rc.confirmMembers(ctx, vol); err != nil {
+		return err
+	}
 	rc.startChange(ctx, have, want)
+	return nil
+}
+
+// confirmMembers returns an error unless the cluster still wants the members of vol.
+func (rc *reconciler) confirmMembers(ctx context.Context, vol *cluster.Volume) error {
+	confirmed, err := rc.host.Confirm(ctx)
+	if err != nil {
+		return err
+	}
+
+	if current := confirmed.VolumeByID(vol.ID); current == nil || current.Changes != vol.Changes {
+		return errors.New("the volume's members have changed again")
+	}
 	return nil
 }
 

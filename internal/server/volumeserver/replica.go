@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/memory"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
@@ -103,6 +104,10 @@ type groupLink struct{ *transport.Group }
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.checker.handleMark(index, entry)
+	}
+
+	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntrySettings {
+		wait.Notify(s.settings.carriedChanged)
 	}
 
 	s.requests.replyIndex.Store(index) // for logSlow, which the reply may cause

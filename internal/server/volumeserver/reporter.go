@@ -55,6 +55,7 @@ func (rp *reporter) send() {
 // fillFitness fills in the report fields that show whether this node could lead.
 func (rp *reporter) fillFitness(report *peerreport.Report) {
 	report.Damaged = rp.damage.marked()
+	report.Count = rp.host.State().Count
 	report.Obstacles = uint64(rp.monitor.Obstacles())
 	report.View = rp.monitor.EncodedView()
 

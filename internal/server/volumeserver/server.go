@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/heal"
@@ -63,6 +64,7 @@ type Server struct {
 	nfs4        *nfs4.Program
 	gate        *gateway.Gateway
 	serving     *serving.Server
+	settings    *settings
 	access      *access
 	kerberos    *kerberos
 	tls         *transportSecurity
@@ -99,7 +101,7 @@ type Server struct {
 	meter         *activity.Meter
 	// These fields track conditions over time for the status.
 	unserved clock.Condition
-	recency  recency
+	recency  replica.Recency
 }
 
 // Raft returns this node's member of the volume's group.
@@ -156,34 +158,51 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.healer.Run(s.ctx) })
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
 	s.work.Go(func() { s.mover.placer.run(s.ctx) })
+
+	// The volume may carry newer settings than the cluster state with which it was opened.
+	wait.Notify(s.settings.carriedChanged)
 }
 
-// Configure applies a configuration change.
-func (s *Server) Configure(vol *cluster.Volume) {
-	s.kerberos.configure(vol)
-	s.tls.configure(vol)
+// Configure is called when the cluster state may have changed.
+func (s *Server) Configure() {
+	s.settings.refresh()
+	s.reporter.send() // the leader must know how far this node's cluster state has got
+	s.kick()          // members may have changed too
+}
+
+// useSettings implements settings.use.
+func (s *Server) useSettings(next *cluster.Settings) {
+	// Keys that could not be opened are tried again, even if they are the same.
+	s.kerberos.configure(next)
+	s.tls.configure(next)
 
 	old := s.spec.Load()
-	if sameSpec(old, &vol.Spec) {
-		s.kick() // members may have changed
-		return
+	if old != &next.Spec && !sameSpec(old, &next.Spec) {
+		s.useSpec(old, &next.Spec)
 	}
 
+	// This comes last, because it tells waiting commands that their change is in effect.
+	s.inForce.Store(next)
+}
+
+// useSpec puts a new configuration into effect.
+func (s *Server) useSpec(old, spec *config.VolumeSpec) {
 	s.log.Info("the volume's configuration has changed")
+
 	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
 	// exports stay in effect.
-	err := s.access.setExports(&vol.Spec)
+	err := s.access.setExports(spec)
 	s.problems.SetResult(api.FaultNotInEffect, "the list of exports", err)
 
-	spec := vol.Spec
-	s.spec.Store(&spec)
-	s.requests.limiter.Configure(&spec)
-	s.setDurability(&spec)
+	s.spec.Store(spec)
+	s.requests.limiter.Configure(spec)
+	s.setDurability(spec)
 	s.space.account.Wake() // the reserve may have changed
 	for _, f := range s.features.all {
 		f.Configure()
 	}
-	s.leadership.configure(old, &spec)
+
+	s.leadership.configure(old, spec)
 	s.kick()
 }
 
@@ -275,6 +294,9 @@ func (s *Server) tick() {
 		select {
 		case <-s.ctx.Done():
 			return
+		case <-s.settings.carriedChanged:
+			s.settings.refresh()
+			continue
 		case <-timer.C:
 			timer.Reset(wait.UntilBeat(tickInterval))
 		}

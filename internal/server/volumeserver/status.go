@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
@@ -259,7 +260,7 @@ func (s *Server) replicaStatus(
 		Learner:  peer.Learner,
 		Witness:  durable.IsWitness(peer.ID.Node()),
 		FullCopy: peer.Snapshot,
-		Behind:   s.recency.behind(peer, status.Raft.Commit),
+		Behind:   s.recency.Behind(peer, status.Raft.Commit, replica.Logged),
 
 		Incomplete: peer.Active && !complete,
 	}

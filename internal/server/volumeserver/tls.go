@@ -34,6 +34,7 @@ type transportSecurity struct {
 	server  *rpc.Server
 
 	mu                sync.Mutex // guards the fields below
+	settings          *cluster.Settings
 	keys              cluster.Keys
 	names             []string
 	lastRevokedSerial string           // the certificate that was revoked last, as of the last check of the connections
@@ -45,7 +46,8 @@ type transportSecurity struct {
 
 // configure applies a volume's certificates to new connections, and closes the connections of
 // clients that are no longer trusted.
-func (t *transportSecurity) configure(vol *cluster.Volume) {
+func (t *transportSecurity) configure(settings *cluster.Settings) {
+	vol := &cluster.Volume{Spec: settings.Spec, Keys: settings.Keys}
 	names := keyring.Names(&vol.Spec)
 	state := t.host.State()
 	trustedCAs := state.TrustedCAs()
@@ -56,6 +58,9 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 		if revocation.Serial != "" {
 			revoked = revocation.Serial
 		}
+	}
+	if carried := settings.Revoked; len(carried) > 0 {
+		revoked += " " + carried[len(carried)-1].Serial
 	}
 
 	t.mu.Lock()
@@ -75,6 +80,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 
 	recheck := rotated || t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
 	t.keys = vol.Keys
+	t.settings = settings
 	t.lastRevokedSerial = revoked
 	if recheck {
 		t.clientCAs = nil // verify loads the authorities again
@@ -91,7 +97,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 	}
 }
 
-// revision returns the Keys.Revision in effect. Server.Configure applies the keytab first.
+// revision returns the Keys.Revision in effect. Server.useSettings applies the keytab first.
 func (t *transportSecurity) revision() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,6 +205,7 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		CurrentTime:   at,
 	}
+	settings := t.settings
 	t.mu.Unlock()
 	if err != nil {
 		return err
@@ -210,7 +217,9 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 
 	leaf := chain[0]
 	_, err = leaf.Verify(options)
-	if err == nil && t.host.State().IsRevoked(0 /* node */, leaf.SerialNumber.Text(16)) {
+	serial := leaf.SerialNumber.Text(16)
+	revoked := settings.Revokes(serial) || t.host.State().IsRevoked(0 /* node */, serial)
+	if err == nil && revoked {
 		err = errors.New("it is revoked")
 	}
 	if err != nil {
@@ -229,7 +238,10 @@ func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
 
 	for _, authority := range authorities {
 		client, own := authority.ClientOf(cert)
-		if own && t.host.State().StandingOf(client) != cluster.StandingRecorded {
+		// This node's cluster state may be too old to have the record.
+		recorded := t.host.State().StandingOf(client) == cluster.StandingRecorded ||
+			t.inForce.Load().StandingOf(client) == cluster.StandingRecorded
+		if own && !recorded {
 			return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
 				"issue one with `holdfast cert create --nfs`", cert.Subject)
 		}

@@ -105,7 +105,7 @@ func (w *Witness) Raft() Member { return w.replica }
 func (w *Witness) LowPriority() bool { return isDraining(w.host, w.node) }
 
 // Configure does nothing, because a witness has nothing to configure.
-func (w *Witness) Configure(*cluster.Volume) {}
+func (w *Witness) Configure() {}
 
 // HandOver does nothing, because a witness does not lead.
 func (w *Witness) HandOver(context.Context, string) {}

@@ -42,6 +42,7 @@ var (
 	KeySpace    = []byte("mspace")    // SpacePayload
 	KeyUnsealed = []byte("munsealed") // u8: present while blocks may have no checksum
 	KeySecret   = []byte("msecret")   // Secret
+	KeySettings = []byte("msettings") // volume.Settings.Payload
 	// KeyHistory has two u64 for each new epoch; see EpochStart.
 	KeyHistory     = []byte("mhistory")
 	KeyWork        = []byte("mwork")        // two JobKeys from which the next EntryWork continues

@@ -350,7 +350,7 @@ func TestRecoveryWithLocksAndReferrals(t *testing.T) {
 		site.PowerOff(site.Machines["c"])
 		clitest.Mentions(t,
 			onA(cli.ExitFailed, "recover", "--yes", "--force", "--node", site.Machines["a"].Peer, "--cert", cert),
-			"destroy its copies")
+			"only root on a data node can do this")
 
 		onA(cli.ExitAttention, "recover", "--yes", "--force")
 		clitest.Mentions(t, onA(cli.ExitOK, "events"), "no longer exports /home")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -230,18 +231,31 @@ func TestAlertsOnCutDataNodes(t *testing.T) {
 	})
 }
 
-// TestAlertsOnCutWitness uses a witness because a data node would reach the leader through a relay.
-func TestAlertsOnCutWitness(t *testing.T) {
+// TestAlertsOnCutNode cuts a node off from the leader, and from the two nodes that it would ask to
+// relay.
+func TestAlertsOnCutNode(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.TwoAndWitness})
-		leader, witness := c.Leader(), c.Nodes[2]
+		roles := slices.Repeat([]cluster.Role{cluster.RoleData}, 5)
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: roles, Extra: "    copies: 5\n"})
+		c.Transfer(c.Nodes[0])
 
 		// Otherwise the volume would move to the node that has more links.
-		standby := cluster.SetNode{Name: c.Other(leader).Name, Standby: new(true)}
-		c.MustDo(cluster.Command{SetNode: &standby})
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "d", Standby: new(true)}})
 
-		witness.Machine.SetLink(platformtest.Cut, leader.Machine)
-		c.ExpectAlert(witness, "leader-unseen")
+		cut := c.Nodes[4]
+		cut.Machine.SetLink(platformtest.Cut, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
+		c.ExpectAlert(cut, "leader-unseen")
+	})
+}
+
+func TestAlertsOnLaggingNode(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{})
+		c.Nodes[2].SystemDisk.Hang()
+		c.SetMaintenance(true)
+
+		c.ExpectAlert(c.Nodes[0], "node-behind")
+		c.ExpectAlert(c.Nodes[2], "node-behind")
 	})
 }
 

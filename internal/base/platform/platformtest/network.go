@@ -216,3 +216,9 @@ func (m *Machine) resolve(ctx context.Context, address string) (netip.AddrPort, 
 	}
 	return netip.ParseAddrPort(net.JoinHostPort(ips[0].String(), port))
 }
+
+// SetLinkTo changes only the direction from m to another machine.
+func (m *Machine) SetLinkTo(link Link, other *Machine) {
+	defer m.net.lock()()
+	m.net.links[[2]*Machine{m, other}] = link
+}
