@@ -1,0 +1,97 @@
+package life
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// An edit replaces text that occurs once in a file of the product. In the replacement, BUG stands
+// for a condition that is true if the edit's bug is selected.
+type edit struct{ file, text, replacement string }
+
+// returning is an edit that makes a function return at once.
+func returning(file, header, results string) edit {
+	return edit{file: file, text: header, replacement: header + "\nif BUG { return " + results + " }"}
+}
+
+// bugs are faults that prove that the rules can fail. They are compiled in only by
+// TestBugsAreFound, so the product has no switches for them.
+var bugs = map[string][]edit{
+	// These four were faults of releases 1.0 and 1.1.
+	"old settings": {
+		{
+			file:        "internal/server/volumeserver/settings.go",
+			text:        "carried := st.volume.Settings()",
+			replacement: "carried := st.volume.Settings(); if BUG { carried = headerOf(st.cached) }",
+		},
+		returning("internal/server/volumeserver/settings.go", "confirm(ctx context.Context) error {", "nil"),
+	},
+	"unconfirmed requests": {
+		returning("internal/node/confirm.go", "w http.ResponseWriter, r *http.Request) error {", "nil"),
+		returning("internal/cluster/credential.go", "Check(s *State) error {", "nil"),
+	},
+	"hidden lag": {
+		returning("internal/node/clustergroup/confirm.go", "peer *core.PeerStatus) time.Duration {", "0"),
+	},
+	"no relay": {
+		returning("internal/node/clustergroup/relay.go", "chooseRelayed(raft *core.Status) {", ""),
+	},
+
+	"no advice about the network": {
+		returning("internal/admin/alert/remedy.go", "checkNetwork(text string, nodes ...string) remedy {", "prose(text)"),
+	},
+	"locks do not conflict": {
+		returning("internal/nfs/locks/courtesy.go", "write bool) (rangelock.Lock[*lockOwner], bool) {",
+			"rangelock.Lock[*lockOwner]{}, false"),
+	},
+}
+
+// bugVariable is the environment variable that selects a bug in the edited product.
+const bugVariable = "HOLDFAST_BUG"
+
+// editedFiles returns the product's files that differ once all bugs are compiled in, by their
+// absolute paths.
+func editedFiles(t *testing.T) map[string]string {
+	root, err := filepath.Abs("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	files := map[string]string{}
+	for name, edits := range bugs {
+		for _, change := range edits {
+			path := filepath.Join(root, change.file)
+			if files[path] == "" {
+				original, err := os.ReadFile(path)
+				if err != nil {
+					t.Fatalf("the bug %q: %v", name, err)
+				}
+				files[path] = strings.Replace(string(original), "\nimport (", "\nimport (bugs \"os\";", 1)
+			}
+
+			if count := strings.Count(files[path], change.text); count != 1 {
+				t.Fatalf("the bug %q: %s has %q %d times, want once", name, change.file, change.text, count)
+			}
+			condition := fmt.Sprintf("bugs.Getenv(%q) == %q", bugVariable, name)
+			replacement := strings.ReplaceAll(change.replacement, "BUG", condition)
+			files[path] = strings.Replace(files[path], change.text, replacement, 1)
+		}
+	}
+	return files
+}
+
+// TestBugsFit notices at once if a change makes a bug impossible to compile in. TestBugsAreFound
+// takes minutes, and runs only at night.
+func TestBugsFit(t *testing.T) {
+	editedFiles(t)
+
+	for _, rule := range []string{ruleData, ruleAccess, ruleRetention, ruleTruth, ruleStatus, ruleAdvice} {
+		if !slices.ContainsFunc(scenarios, func(s scenario) bool { return s.rule == rule && bugs[s.bug] != nil }) {
+			t.Errorf("no deliberate bug breaks the rule %q", rule)
+		}
+	}
+}

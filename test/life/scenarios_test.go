@@ -1,0 +1,280 @@
+package life
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/platform/platformtest"
+)
+
+// A scenario is a story that is written by hand, because it has once broken a rule.
+type scenario struct {
+	name   string
+	layout layout
+	do     func(*turn)
+	// With the deliberate bug of that name, the story must break the rule; see bugs_test.go.
+	bug, rule string
+}
+
+var scenarios = []scenario{
+	{"removed client", twoAndWitness, removedClient, "old settings", ruleAccess},
+	{"new export", twoAndWitness, newExportsHandles, "old settings", ruleData},
+	{"more backups", twoAndWitness, moreBackups, "old settings", ruleRetention},
+	{"more snapshots", twoAndWitness, moreSnapshots, "old settings", ruleRetention},
+	{"recovery on a node that is behind", threeNodes, recoveryBehind, "old settings", ruleAccess},
+	{"more backups before finalizing", upgradedWithWitness, moreBackups, "old settings", ruleRetention},
+	{"new export before finalizing", upgradedWithWitness, newExportsHandles, "old settings", ruleData},
+	{"revoked certificate", threeNodes, revokedCertificate, "unconfirmed requests", ruleAccess},
+	{"nothing to change", threeNodes, nothingToChange, "unconfirmed requests", ruleAccess},
+	{"not found", threeNodes, notFound, "unconfirmed requests", ruleTruth},
+	{"status while a node is behind", threeNodes, statusBehind, "hidden lag", ruleStatus},
+	{"one broken link", threeNodes, oneBrokenLink, "no relay", ruleTruth},
+	{"isolated node", threeNodes, isolatedNode, "no advice about the network", ruleAdvice},
+	{"lock", threeNodes, lockAfterFailover, "locks do not conflict", ruleData},
+}
+
+var upgradedWithWitness = layout{
+	name:    "two nodes and a witness that have been upgraded, but not finalized",
+	roles:   twoAndWitness.roles,
+	copies:  twoAndWitness.copies,
+	version: clusterversion.Newest - 1,
+}
+
+func TestScenarios(t *testing.T) {
+	for _, test := range scenarios {
+		t.Run(test.name, func(t *testing.T) {
+			result := tell(t, script(test.layout, action{do: test.do}))
+			switch {
+			case result.rule != "":
+				t.Errorf("\n%v", result)
+			case *narrate:
+				t.Log("\n" + strings.Join(result.lines, "\n"))
+			}
+		})
+	}
+}
+
+// leaders returns the nodes that lead the first volume and the cluster.
+func (t *turn) leaders() (ofVolume, ofCluster *machine) {
+	for _, m := range t.dataMachines() {
+		status, err := query(t, m, func(ctx context.Context, c *client.Client) (api.Status, error) {
+			return c.Status(ctx, true /* local */)
+		})
+		t.site.Must(err)
+
+		if status.Quorum.Serving {
+			ofCluster = m
+		}
+		if status.Volumes[0].Leader == m.Name {
+			ofVolume = m
+		}
+	}
+	return ofVolume, ofCluster
+}
+
+// otherThan returns a data node that is none of the given ones, or nil.
+func (t *turn) otherThan(excluded ...*machine) *machine {
+	return t.someMachine(func(m *machine) bool { return !m.isWitness() && !slices.Contains(excluded, m) })
+}
+
+// leaveBehind makes a node miss all further changes to the settings, and returns it. It leads
+// nothing. The administrator goes on at another node, where every command must succeed.
+func (t *turn) leaveBehind() (behind *machine) {
+	_, t.desk = t.leaders()
+	behind = t.otherThan(t.desk)
+	t.calm = true
+	if ofVolume, _ := t.leaders(); ofVolume != t.desk {
+		t.holdfast("move", "v1", "--to", t.desk.Name)
+	}
+
+	t.hang(behind)
+	return behind
+}
+
+// failOverTo loses the administrator's node, so that the only other data node must serve. The
+// cluster's group then has no leader.
+func (t *turn) failOverTo(behind *machine) {
+	t.say("# node %s loses its power", t.desk.Name)
+	t.powerOff(t.desk)
+	t.desk = behind
+	t.calm = false
+}
+
+// reconnect ends all faults, and lets the administrator use any node again.
+func (t *turn) reconnect() {
+	t.desk = nil
+	t.calm = false
+	for _, m := range t.machines {
+		m.SystemDisk.Release()
+		t.start(m)
+	}
+}
+
+func removedClient(t *turn) {
+	defer t.reconnect()
+	v := t.volumes[0]
+	behind := t.leaveBehind()
+	t.setAccess(v, v.data(), noAccess)
+
+	// The volume must not wait for the cluster's group either.
+	t.failOverTo(behind)
+	if answered := t.checkGuest(v, v.data(), time.Second); !answered {
+		t.fail(ruleAccess, "the volume is not served by its newest settings within a second")
+	}
+}
+
+func newExportsHandles(t *turn) {
+	defer t.reconnect()
+	v := t.volumes[0]
+	behind := t.leaveBehind()
+	result := t.holdfast(append([]string{"export", "add", v.name, "/new", "--mode", "1777"}, clientFlags(readWrite)...)...)
+	added := t.addToModel(v, "/new", readWrite, result)
+	t.site.Must(t.write(v, added, clientTimeout))
+
+	// Until the upgrade is final, the export may be missing meanwhile, but its handles must last.
+	t.failOverTo(behind)
+	t.sleep(2 * servedTimeout)
+	if !added.pending {
+		t.site.Must(t.read(v, added, clientTimeout))
+	}
+}
+
+func moreBackups(t *turn) {
+	defer t.reconnect()
+	v := t.volumes[0]
+	t.addJob(v, 1)
+	t.backUp(v)
+
+	behind := t.leaveBehind()
+	t.setRetention(v, 10)
+	v.job.keep.settle() // even after a warning, nothing may be deleted by the old rule
+	for range 3 {
+		t.backUp(v)
+		t.checkBackups(v)
+	}
+
+	t.failOverTo(behind)
+	t.sleep(servedTimeout)
+	t.backUp(v)
+	t.checkBackups(v)
+}
+
+func moreSnapshots(t *turn) {
+	defer t.reconnect()
+	v := t.volumes[0]
+	t.setSchedule(v, v.data(), 1)
+	t.sleep(time.Second)
+
+	behind := t.leaveBehind()
+	t.setSchedule(v, v.data(), 24)
+	t.checkSnapshots(v, v.data(), clientTimeout)
+
+	// Wrong clocks are the only way to the next hour that does not restart the node.
+	t.failOverTo(behind)
+	t.say("# the clocks are stepped by an hour")
+	for _, m := range t.machines {
+		m.Machine.SetSkew(time.Hour)
+	}
+	t.sleep(2 * time.Minute)
+	t.checkSnapshots(v, v.data(), clientTimeout)
+}
+
+func recoveryBehind(t *turn) {
+	v := t.volumes[0]
+	survivor := t.leaveBehind()
+	t.setAccess(v, v.data(), noAccess)
+
+	t.desk = nil
+	t.calm = false
+	t.recoverOn(survivor)
+	t.followAdvice()
+
+	// The cluster must have learned of the change too, or the next one would undo it.
+	t.holdfast("volume", "set", v.name, "--reserve", "65MiB")
+}
+
+func revokedCertificate(t *turn) {
+	defer t.reconnect()
+	stolen := t.issue(adminCertificate)
+	t.sleep(time.Second)
+	behind := t.leaveBehind()
+	t.withdraw(stolen)
+	if stolen.everywhere {
+		t.fail(ruleAccess, "the revocation has not warned about node %s", behind.Name)
+	}
+
+	t.desk = behind
+	t.attackWith(stolen)
+}
+
+func nothingToChange(t *turn) {
+	defer t.reconnect()
+	v := t.volumes[0]
+	behind := t.leaveBehind()
+	t.setAccess(v, v.data(), noAccess)
+
+	t.desk = behind
+	t.calm = false
+	t.setAccess(v, v.data(), readWrite)
+	t.checkGuest(v, v.data(), clientTimeout)
+}
+
+func notFound(t *turn) {
+	defer t.reconnect()
+	behind := t.leaveBehind()
+	user := t.issue(ownerToken)
+
+	t.desk = behind
+	t.calm = false
+	t.mustKnow(t.holdfast("user", "remove", user.name), "user", user.name)
+}
+
+func statusBehind(t *turn) {
+	defer t.reconnect()
+	behind := t.leaveBehind()
+	t.issue(ownerToken)
+	t.disturb(behind, 0)
+	trustStatus(t)
+
+	t.calm = false
+	if t.holdfast("move", "v1", "--to", behind.Name).ok {
+		t.fail(ruleStatus, "the volume was moved to node %s, which is behind", behind.Name)
+	}
+}
+
+func oneBrokenLink(t *turn) {
+	defer t.reconnect()
+	_, leader := t.leaders()
+	cutOff := t.otherThan(leader)
+	t.say("# the link between the nodes %s and %s breaks", leader.Name, cutOff.Name)
+	t.setLink(leader, cutOff, platformtest.Cut)
+
+	t.calm = true
+	t.desk = leader
+	user := t.issue(ownerToken)
+	t.sleep(2 * noticeTime)
+
+	users, err := query(t, cutOff, func(ctx context.Context, c *client.Client) ([]api.User, error) {
+		return c.Users(api.RequireCurrent(ctx))
+	})
+	if !slices.ContainsFunc(users, func(u api.User) bool { return u.Name == user.name }) {
+		t.fail(ruleTruth, "node %s has not caught up (error: %v)", cutOff.Name, err)
+	}
+}
+
+// isolatedNode leaves the rest to the advice, with which every story ends.
+func isolatedNode(t *turn) { isolateNode(t) }
+
+func lockAfterFailover(t *turn) {
+	holdLock(t)
+	leader, _ := t.leaders()
+	t.say("# node %s loses its power", leader.Name)
+	t.powerOff(leader)
+	t.checkLock(t.volumes[0], servedTimeout)
+}
