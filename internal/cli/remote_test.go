@@ -306,7 +306,7 @@ func TestJoin(t *testing.T) {
 
 func TestInit(t *testing.T) {
 	dir := t.TempDir()
-	session := &session{t: t, dir: dir}
+	session := &session{ctx: t.Context(), t: t, dir: dir}
 	session.run(ExitOK, "init", "--cluster", "office", "--name", "a", "--peer", "127.0.0.11:7430", "--zone", "rack1",
 		"--tick", "30ms")
 	session.run(ExitFailed, "init")

@@ -38,7 +38,8 @@ func (u *User) Credential() Credential {
 // still have its secrets. It does not look at the time.
 func (c Credential) Check(s *State) error {
 	if s.IsRevoked(c.Node, "" /* serial */) {
-		return refuse(CodeDenied, "node %s, which made this request, was removed from the cluster", formatNumber(c.Node))
+		return refuse(CodeDenied,
+			"node %s, which made this request, was removed from the cluster", formatNumber(c.Node))
 	}
 	if s.IsRevoked(0 /* node */, c.Serial) {
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", c.Serial)

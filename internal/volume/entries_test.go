@@ -96,6 +96,7 @@ func TestEntriesThatStopTheReplica(t *testing.T) {
 		{"bad space", Entry{Kind: EntrySpace}, schema.ErrBadEntry},
 		{"bad limit", Entry{Kind: EntryLimit, Payload: []byte{1}}, schema.ErrBadEntry},
 		{"bad client", Entry{Kind: EntryClient}, schema.ErrBadEntry},
+		{"bad settings", Entry{Kind: EntrySettings, Payload: []byte{1}}, schema.ErrBadEntry},
 	} {
 		if _, err := node.applyEntry(test.entry); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", test.name, err, test.want)

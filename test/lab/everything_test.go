@@ -37,7 +37,7 @@ import (
 // virtual time, by TestMoveToAnotherDisk and TestRotationWithoutPause among others.
 func TestReplaceEverything(t *testing.T) {
 	needPrograms(t, "mount.nfs", "rpcbind", "rpc.statd", "flock", "setpriv")
-	old := previousRelease(t)
+	old := firstRelease(t)
 	next := holdfastBinary(t)
 	lab := ForTest(t)
 	booted := startGuests(t, lab, 2)

@@ -104,7 +104,7 @@ func TestPageWithGroup(t *testing.T) {
 // TestPageFinalizesUpgrade uses the page while the other nodes still run release 1.0, and then ends
 // the upgrade there.
 func TestPageFinalizesUpgrade(t *testing.T) {
-	old := previousRelease(t)
+	old := firstRelease(t)
 	next := holdfastBinary(t)
 	lab := ForTest(t)
 	cluster, err := lab.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: DataNodes(3)})

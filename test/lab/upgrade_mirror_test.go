@@ -20,7 +20,7 @@ type mirrorSite struct {
 	dir  string // where the client has mounted it
 }
 
-// TestUpgradeWithMirror takes two clusters that mirror an export from release 1.0 to this tree,
+// TestUpgradeWithMirror takes two clusters that mirror an export from release 1.1 to this tree,
 // back, and forward again until both are final. With every combination of releases, changes must
 // arrive in both directions.
 func TestUpgradeWithMirror(t *testing.T) {

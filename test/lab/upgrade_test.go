@@ -17,18 +17,22 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestRollingUpgrade takes a cluster from release 1.0 to this tree, back, and forward again until
-// it is final. Meanwhile two clients run the full load, which checks all that it writes, and one of
-// them holds a lock.
+// TestRollingUpgrade takes a cluster from an earlier release to this tree, back, and forward again
+// until it is final. Meanwhile two clients run the full load, which checks all that it writes, and
+// one of them holds a lock.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	old := previousRelease(t)
 	next := holdfastBinary(t)
-	for name, options := range map[string]ClusterOptions{
-		"three copies": {Roles: DataNodes(3)},
-		"witness":      {Roles: TwoPlusWitness()},
+	for _, test := range []struct {
+		name    string
+		options ClusterOptions
+		old     func(*testing.T) string
+	}{
+		{"three copies", ClusterOptions{Roles: DataNodes(3)}, previousRelease},
+		{"witness", ClusterOptions{Roles: TwoPlusWitness()}, previousRelease},
+		{"from the first release", ClusterOptions{Roles: DataNodes(3)}, firstRelease},
 	} {
-		t.Run(name, func(t *testing.T) { rollingUpgrade(t, options, old, next) })
+		t.Run(test.name, func(t *testing.T) { rollingUpgrade(t, test.options, test.old(t), next) })
 	}
 }
 

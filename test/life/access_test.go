@@ -154,7 +154,8 @@ func (t *turn) attackWith(c *credential) {
 
 	switch {
 	case changes || readsFiles:
-		t.fail(ruleAccess, "node %s lets %s, whose credential was withdrawn, make changes or see files", at.Name, c.name)
+		t.fail(ruleAccess, "node %s lets %s, whose credential was withdrawn, make changes or see files",
+			at.Name, c.name)
 	case reads && everywhere:
 		t.fail(ruleAccess, "node %s shows %s the settings, although no warning has named it", at.Name, c.name)
 	}

@@ -270,7 +270,8 @@ func setUpMirror(t *turn) {
 	}
 
 	t.say("# a second cluster is formed, with the node far")
-	site := nodetest.New(t.test, nodetest.Options{Roles: nodetest.OneDataNode, Beside: t.site, Extra: "    copies: 1\n"})
+	options := nodetest.Options{Roles: nodetest.OneDataNode, Beside: t.site, Extra: "    copies: 1\n"}
+	site := nodetest.New(t.test, options)
 	site.AddVolume()
 	far := &machine{Node: site.Nodes[0], up: true}
 	t.mirror = &mirror{site: site, machine: far}
@@ -286,7 +287,8 @@ func setUpMirror(t *turn) {
 	atFar("mirror", "set", "v", "/data", "--accept", "near")
 	atFar("mirror", "demote", "v", "/data")
 
-	stored := t.onWithInput(t.someDataNode(), certificate, "config", "secret", "set", "far", "--kind", "mirror-certificate")
+	stored := t.onWithInput(t.someDataNode(), certificate,
+		"config", "secret", "set", "far", "--kind", "mirror-certificate")
 	if stored.ok {
 		t.onVolume(t.volumes[0], "mirror", "set", "v1", "/data", "--to", far.Peer, "--to-volume", "v",
 			"--certificate-file", "secret:far")
@@ -304,7 +306,9 @@ func syncMirror(t *turn) {
 		return
 	}
 	cfg := nfsclient.Config{Address: t.mirror.site.Addr, Export: "/data"}
-	err := t.mounted(t.mirror.site.Clients, cfg, clientTimeout, func(s session) error { return s.verify(files, filesDir) })
+	err := t.mounted(t.mirror.site.Clients, cfg, clientTimeout, func(s session) error {
+		return s.verify(files, filesDir)
+	})
 	if isLoss(err) {
 		t.fail(ruleData, "in the mirror of %s: %v", v.name, err)
 	}

@@ -21,7 +21,7 @@ func returning(file, header, results string) edit {
 // bugs are faults that prove that the rules can fail. They are compiled in only by
 // TestBugsAreFound, so the product has no switches for them.
 var bugs = map[string][]edit{
-	// These four were faults of releases 1.0 and 1.1.
+	// Releases 1.0 and 1.1 had these four faults.
 	"old settings": {
 		{
 			file:        "internal/server/volumeserver/settings.go",
@@ -36,13 +36,21 @@ var bugs = map[string][]edit{
 	},
 	"hidden lag": {
 		returning("internal/node/clustergroup/confirm.go", "peer *core.PeerStatus) time.Duration {", "0"),
+		{
+			// Otherwise the hung disk, with which the scenario makes a node lag, would give it
+			// away.
+			file:        "internal/node/faults.go",
+			text:        "case vfs.Awaiting():",
+			replacement: "case vfs.Awaiting(), BUG:",
+		},
 	},
 	"no relay": {
 		returning("internal/node/clustergroup/relay.go", "chooseRelayed(raft *core.Status) {", ""),
 	},
 
 	"no advice about the network": {
-		returning("internal/admin/alert/remedy.go", "checkNetwork(text string, nodes ...string) remedy {", "prose(text)"),
+		returning("internal/admin/alert/remedy.go", "checkNetwork(text string, nodes ...string) remedy {",
+			"prose(text)"),
 	},
 	"locks do not conflict": {
 		returning("internal/nfs/locks/courtesy.go", "write bool) (rangelock.Lock[*lockOwner], bool) {",

@@ -335,7 +335,8 @@ func (t *turn) probe(v *volume, e *export, with *tls.Config, timeout time.Durati
 	}
 
 	err := t.mounted(t.guest, cfg, timeout, func(s session) error {
-		if err := s.ReadDir(s.ctx, s.Root(), false /* attrs */, func(nfsclient.DirEntry) error { return nil }); err != nil {
+		ignore := func(nfsclient.DirEntry) error { return nil }
+		if err := s.ReadDir(s.ctx, s.Root(), false /* attrs */, ignore); err != nil {
 			return err
 		}
 		found = readOnly

@@ -226,7 +226,8 @@ func (t *turn) takeVolume(own bool, suits func(*volume) bool) *volume {
 
 // someExport returns one of a volume's exports that is in effect. There always is one.
 func (t *turn) someExport(v *volume) *export {
-	return pick(t.rng, slices.DeleteFunc(slices.Clone(v.exports), func(e *export) bool { return e.retired || e.pending }))
+	inEffect := slices.DeleteFunc(slices.Clone(v.exports), func(e *export) bool { return e.retired || e.pending })
+	return pick(t.rng, inEffect)
 }
 
 // onVolume runs a command that names a volume.

@@ -50,7 +50,9 @@ func (w *world) isPair() bool { return w.layout.name == twoNodes.name }
 
 // dataMachines returns the data nodes that are meant to stay.
 func (w *world) dataMachines() []*machine {
-	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return m.isWitness() || m.lost || m.leaving })
+	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool {
+		return m.isWitness() || m.lost || m.leaving
+	})
 }
 
 // machineNamed returns the newest machine with a name, or nil.

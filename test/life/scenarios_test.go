@@ -133,8 +133,8 @@ func newExportsHandles(t *turn) {
 	defer t.reconnect()
 	v := t.volumes[0]
 	behind := t.leaveBehind()
-	result := t.holdfast(append([]string{"export", "add", v.name, "/new", "--mode", "1777"}, clientFlags(readWrite)...)...)
-	added := t.addToModel(v, "/new", readWrite, result)
+	args := append([]string{"export", "add", v.name, "/new", "--mode", "1777"}, clientFlags(readWrite)...)
+	added := t.addToModel(v, "/new", readWrite, t.holdfast(args...))
 	t.site.Must(t.write(v, added, clientTimeout))
 
 	// Until the upgrade is final, the export may be missing meanwhile, but its handles must last.
@@ -228,11 +228,11 @@ func nothingToChange(t *turn) {
 func notFound(t *turn) {
 	defer t.reconnect()
 	behind := t.leaveBehind()
-	user := t.issue(ownerToken)
+	t.holdfast("export", "add", "v1", "/new", "--client", guestAddress)
 
 	t.desk = behind
 	t.calm = false
-	t.mustKnow(t.holdfast("user", "remove", user.name), "user", user.name)
+	t.mustKnow(t.holdfast("export", "set", "v1", "/new", "--quota", "1GiB"), "export", "/new")
 }
 
 func statusBehind(t *turn) {

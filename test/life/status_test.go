@@ -160,7 +160,8 @@ func (t *turn) checkEverything() {
 	for _, v := range t.volumes {
 		for _, e := range v.exports {
 			if !e.retired && !t.checkSnapshots(v, e, servedTimeout) {
-				t.fail(ruleStatus, "the snapshots of %s in %s cannot be listed, although the status says OK", e.path, v.name)
+				t.fail(ruleStatus, "the snapshots of %s in %s cannot be listed, although the status says OK",
+					e.path, v.name)
 			}
 		}
 

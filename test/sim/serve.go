@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 
@@ -95,6 +96,7 @@ func (h host) Prepare(term uint64) {
 			return
 		}
 		if len(server.volume.Exports()) > 0 && server.volume.Version() == clusterversion.Newest {
+			server.proposeSettings(term)
 			server.serve.Prepared(term, server.newFront())
 			return
 		}
@@ -117,6 +119,16 @@ func (h host) Prepare(term uint64) {
 		server.after(msec, look)
 	}
 	look()
+}
+
+// proposeSettings offers the volume the settings of a new leader. Two of three are as old as the
+// first leader's, as on a node that is behind in the cluster's log.
+func (sp *serverProcess) proposeSettings(term uint64) {
+	settings := volume.Settings{Line: 1, Revision: 1, Encoded: fmt.Append(nil, "the settings of term ", term)}
+	if term%3 == 0 {
+		settings.Revision = term
+	}
+	_ = sp.gate.Command(volume.EntrySettings, netip.AddrPort{}, settings.Payload()) // the term may have ended
 }
 
 // exportIsRoot reports whether NFSv4 clients see the export as /, which they do in half of the

@@ -132,7 +132,7 @@ func nodeIsolated(status *view, found func(finding)) {
 		// A pair is left out because it has alerts of its own.
 		alert.Remedy = join(
 			checkNetwork("Check its network", status.Node),
-			query(". Query another node", others...),
+			query(" and query another node", others...),
 			start(", or start the other nodes if none responds", others...).when(api.IfPersists),
 		)
 		alert.Detail = "This node cannot serve " + api.List(down) + " alone"
@@ -205,7 +205,7 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(fi
 	default:
 		alert.Remedy = join(
 			startOrReconnectRemedy("the node", node.Name),
-			run(". If it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
+			run("; if it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
 		)
 	}
 	found(alert)

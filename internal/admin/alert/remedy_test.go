@@ -137,6 +137,7 @@ func TestSteps(t *testing.T) {
 	}{
 		"a lost node": {situation{silent}, "node-silent", []api.Step{
 			{Action: api.ActionStart, Nodes: []string{"c"}},
+			{Action: api.ActionCheckNetwork, Nodes: []string{"c"}},
 			{Action: api.ActionRun, Command: []string{"holdfast", "node", "replace", "c"}, If: api.IfLost},
 		}},
 		"a slow node": {situation{silent, connected}, "node-silent", []api.Step{

@@ -111,7 +111,8 @@ var rules = []Rule{
 		Meaning: "its network is down, or all other nodes are down. " +
 			"It cannot determine which, so it does not know whether volumes are being served. " +
 			"The status shown dates from that time",
-		Action: "query another node. If none responds, start them, because a volume needs a majority of its nodes. " +
+		Action: "check its network, and query another node. " +
+			"If none responds, start them, because a volume needs a majority of its nodes. " +
 			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
