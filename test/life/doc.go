@@ -5,12 +5,13 @@
 // records what has been acknowledged, and these rules are checked against it:
 //
 //   - data: no acknowledged file, lock or handle is lost.
-//   - access: once a command has returned without a warning, nobody can do what it forbids, and
-//     everybody can do what it allows.
-//   - retention: no snapshot or backup disappears that the settings keep, and each has what was there.
+//   - access: once a command has returned without a warning, clients and users can do exactly what
+//     it allows.
+//   - retention: no snapshot or backup disappears that the settings keep, and each has what was
+//     there.
 //   - truth: a command does not deny what exists, and a node stops only when it is told to.
-//   - status: if the status says OK, clients are served by the current settings, and any one node may
-//     be lost.
+//   - status: if the status says OK, clients are served by the current settings, and any one node
+//     may be lost.
 //   - advice: otherwise, doing what the alerts say and nothing else makes the status OK.
 //
 // A failure prints the story as commands, without the steps that do not matter. CONTRIBUTING.md

@@ -204,8 +204,9 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(fi
 		alert.Remedy = status.remedyUnlessRunning(node.Name, startOrReconnectRemedy("the node", node.Name))
 	default:
 		alert.Remedy = join(
-			startOrReconnectRemedy("the node", node.Name),
-			run("; if it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
+			start("Start the node", node.Name),
+			checkNetwork(", check its network", node.Name),
+			run(" or, if it is permanently lost, run ", holdfast("node", "replace", node.Name)).when(api.IfLost),
 		)
 	}
 	found(alert)

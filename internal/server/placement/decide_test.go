@@ -370,7 +370,7 @@ func TestRequestWaits(t *testing.T) {
 	for reason, fault := range faults {
 		w := newWorld()
 		fault(w, b)
-		if d, waitable := DecideRequest(w.facts(), b); waitable != (reason&Transient != 0) {
+		if d, waitable := DecideRequest(w.facts(), b); waitable != (reason&(Transient|Outdated) != 0) {
 			t.Errorf("%+v: waitable is %v, want %v", d, waitable, !waitable)
 		}
 	}
