@@ -44,7 +44,7 @@ Exit code: 0 even if items are missing, 2 if the command line is wrong, 1 if the
 				}
 			}
 
-			status, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.statusToList)
 			if err != nil {
 				return err
 			}
@@ -84,7 +84,7 @@ func changeChecklist(cmd *cobra.Command, o *options, dismiss []string) error {
 	}
 
 	if len(dismiss) > 0 {
-		status, err := ask(cmd, o, o.status)
+		status, err := ask(cmd, o, o.statusToList)
 		if err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -40,12 +41,17 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 				return err
 			}
 
-			names := []string{}
+			o.warnIfOld(&status)
+
+			var names, unknown []string
 			all := []volumeClient{}
 			for _, volume := range status.Volumes {
 				names = append(names, volume.Name)
 				if len(args) > 0 && args[0] != volume.Name {
 					continue
+				}
+				if !volume.Serving {
+					unknown = append(unknown, volume.Name)
 				}
 				for _, c := range volume.Clients {
 					all = append(all, volumeClient{Volume: volume.Name, ClientStatus: c})
@@ -55,12 +61,23 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 				return api.NotFound("volume", args[0], names)
 			}
 
+			// Only a volume's leader knows its clients, and an empty list would pass for an answer.
+			var unanswered error
+			if len(unknown) > 0 {
+				unanswered = fmt.Errorf("the clients of %s are unknown, because no leader has responded to node %s: "+
+					"see `holdfast status`", api.List(unknown), status.Node)
+			}
+			if unanswered != nil && len(all) == 0 {
+				return unanswered
+			}
+
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
 			const none = "no NFSv4 client is mounted, and no NFSv3 client holds a lock"
-			return printList(o, all, none, columns, func(c volumeClient) []any {
+			err = printList(o, all, none, columns, func(c volumeClient) []any {
 				active := activeCell(c.V3, c.SilentSince)
 				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, active, c.ID}
 			})
+			return errors.Join(err, unanswered)
 		},
 	}
 

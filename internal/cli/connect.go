@@ -99,6 +99,24 @@ func (o *options) fullStatus(ctx context.Context, c *client.Client) (api.Status,
 	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false /* local */) })
 }
 
+// statusToList fetches the status for a command that prints only a part of it, and so lacks the
+// alerts that would say that it may be old.
+func (o *options) statusToList(ctx context.Context, c *client.Client) (api.Status, error) {
+	status, err := o.statusToPrint(ctx, c)
+	if err == nil {
+		o.warnIfOld(&status)
+	}
+	return status, err
+}
+
+// warnIfOld warns if the node that has reported a status may lack the current settings.
+func (o *options) warnIfOld(status *api.Status) {
+	if status.Quorum.Leaderless > 0 || status.Quorum.Behind(status.Node) > 0 {
+		o.warn([]string{"this may be out of date, because node " + status.Node +
+			" may lack the cluster's current settings; see `holdfast status`"})
+	}
+}
+
 // config fetches the configuration for a command that changes something. It fails unless the node
 // can confirm that the configuration is current.
 func (o *options) config(ctx context.Context, c *client.Client) (*api.Config, error) {

@@ -36,7 +36,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			return append(volumeAndGroupNames(c), nodeNames(c)...)
 		}),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			status, err := ask(cmd, o, o.statusToPrint)
+			status, err := ask(cmd, o, o.statusToList)
 			if err != nil {
 				return err
 			}

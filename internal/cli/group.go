@@ -116,7 +116,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast group list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			status, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.statusToList)
 			if err != nil {
 				return err
 			}

@@ -63,7 +63,10 @@ confirmed; 3 if a volume has no usable copy; 1 otherwise.`,
 				req.Volume = args[0]
 			}
 
-			cfg, err := ask(cmd, o, o.knownConfig)
+			// That the configuration may be old goes without saying here.
+			cfg, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (*api.Config, error) {
+				return o.knownConfig(api.WithWarnings(ctx, func(string) {}), c)
+			})
 			if err != nil {
 				return err
 			}

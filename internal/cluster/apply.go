@@ -79,6 +79,14 @@ func (c *change) runAndCheck(before *State) error {
 		return err
 	}
 
+	// Returned settings have passed these checks before, in a state that is lost.
+	if c.cmd.ReturnSettings != nil {
+		return nil
+	}
+
+	if err := c.checkNotOlder(before); err != nil {
+		return err
+	}
 	if err := c.checkGroupVolumes(before); err != nil {
 		return err
 	}

@@ -21,8 +21,27 @@ type Credential struct {
 	// Session is the ID of a session of the web page, and Epoch its State.SessionEpoch.
 	Session string `json:"session,omitzero"`
 	Epoch   uint64 `json:"epoch,omitzero"`
-	// Node is the number of a node that calls on its own behalf.
-	Node uint64 `json:"node,omitzero"`
+	// Nodes lists the nodes that have made or forwarded the request, in that order. Zeros fill the
+	// rest. A node that was removed can claim anything, but the next one adds its number.
+	Nodes [maxForwards]uint64 `json:"nodes,omitzero"`
+}
+
+// maxForwards is twice the longest way of a request: to a volume's leader, and on to the cluster's.
+const maxForwards = 4
+
+// Via returns the credential of a request that a node has sent. It returns false if the request has
+// been forwarded too often.
+func (c Credential) Via(node uint64) (Credential, bool) {
+	if slices.Contains(c.Nodes[:], node) {
+		return c, true
+	}
+
+	free := slices.Index(c.Nodes[:], 0)
+	if free < 0 {
+		return c, false
+	}
+	c.Nodes[free] = node
+	return c, true
 }
 
 // Remote reports whether the credential is that of a caller outside the nodes.
@@ -37,9 +56,11 @@ func (u *User) Credential() Credential {
 // Check returns an error with code CodeDenied if the credential has been withdrawn in s, which must
 // still have its secrets. It does not look at the time.
 func (c Credential) Check(s *State) error {
-	if s.IsRevoked(c.Node, "" /* serial */) {
-		return refuse(CodeDenied,
-			"node %s, which made this request, was removed from the cluster", formatNumber(c.Node))
+	for _, node := range c.Nodes {
+		if s.IsRevoked(node, "" /* serial */) {
+			return refuse(CodeDenied,
+				"node %s, which sent this request, was removed from the cluster", formatNumber(node))
+		}
 	}
 	if s.IsRevoked(0 /* node */, c.Serial) {
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", c.Serial)

@@ -114,12 +114,17 @@ func (s *State) VolumeSpec(name string) *config.VolumeSpec {
 
 // checkReferrals rejects any change after which a referral to a volume would lead nowhere.
 func (c *change) checkReferrals() error {
-	volumes := make([]*config.VolumeSpec, len(c.state.Volumes))
-	for i := range volumes {
-		volumes[i] = &c.state.Volumes[i].Spec
-	}
-	if err := config.CheckReferrals(volumes); err != nil {
+	if err := config.CheckReferrals(c.state.volumeSpecs()); err != nil {
 		return refuse(CodeConflict, "%v", err)
 	}
 	return nil
+}
+
+// volumeSpecs returns the configurations of all volumes, without copying them.
+func (s *State) volumeSpecs() []*config.VolumeSpec {
+	volumes := make([]*config.VolumeSpec, len(s.Volumes))
+	for i := range volumes {
+		volumes[i] = &s.Volumes[i].Spec
+	}
+	return volumes
 }

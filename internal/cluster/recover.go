@@ -158,14 +158,14 @@ func (c *change) abandonVolumes(survivor uint64) {
 	}
 }
 
-// dropDanglingReferrals removes the exports that refer to a volume that no longer exists. Otherwise
-// checkReferrals would refuse the recovery.
+// dropDanglingReferrals removes the exports that refer to a volume or an export that no longer
+// exists. Otherwise checkReferrals would refuse the recovery, or all later changes.
 func (c *change) dropDanglingReferrals() {
+	volumes := c.state.volumeSpecs()
 	for i := range c.state.Volumes {
 		spec := &c.state.Volumes[i].Spec
 		for _, export := range slices.Clone(spec.Exports) {
-			target, _ := export.Target()
-			if target == "" || c.state.Volume(target) != nil {
+			if export.Refer == "" || spec.CanFollow(&export, volumes) {
 				continue
 			}
 

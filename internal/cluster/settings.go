@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"compress/flate"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"reflect"
@@ -174,21 +173,50 @@ func (c *change) reviseSettings(before *State) {
 		return
 	}
 
-	// A recovery may continue from an outdated state, which must not pass for a new revision.
-	var changed []*Volume
-	if c.cmd.Recover == nil {
-		changed = ChangedVolumes(before, c.state)
-	}
+	// A recovery may have lost changes. It may even have lost the finalization, which is then
+	// repeated.
+	recovers := c.cmd.Recover != nil && c.cmd.Recover.Alone
+	wasRecovered := slices.ContainsFunc(c.state.Revoked, func(r Revocation) bool { return r.Name != "" })
+	inDoubt := recovers || (wasRecovered && before.Version < clusterversion.CarriedSettings)
+
+	changed := ChangedVolumes(before, c.state)
 	for i := range c.state.Volumes {
 		volume := &c.state.Volumes[i]
-		if volume.Revision == 0 || slices.Contains(changed, volume) {
+		if inDoubt {
+			volume.MayBeOlder = true
+		}
+
+		needsRevision := volume.Revision == 0 || slices.Contains(changed, volume)
+		if needsRevision && !volume.MayBeOlder {
 			volume.Revision = max(volume.Revision+1, uint64(max(c.cmd.Time.UnixMilli(), 0)))
 		}
 	}
 }
 
-// ReturnSettings gives the cluster the settings that a volume has used, and that the cluster has
-// lost since. That happens when it is recovered on a node that was behind.
+// checkNotOlder refuses a change to settings that ReturnSettings may still replace.
+func (c *change) checkNotOlder(before *State) error {
+	if c.cmd.ReturnSettings != nil || c.cmd.Recover != nil {
+		return nil
+	}
+
+	for i := range before.Volumes {
+		old := &before.Volumes[i]
+		volume := c.state.VolumeByID(old.ID)
+		if !old.MayBeOlder || volume == nil {
+			continue
+		}
+
+		was := Settings{Spec: withPlacement(old.Spec, &volume.Spec)}
+		if !was.Same(&Settings{Spec: volume.Spec}) || old.Keys.Revision != volume.Keys.Revision {
+			return refuse(CodeConflict, "volume %s has had no leader since the cluster was recovered, and may have "+
+				"newer settings than the cluster: try again once `holdfast status` shows its leader", old.Spec.Name)
+		}
+	}
+	return nil
+}
+
+// ReturnSettings gives the cluster the settings that a volume has used. The cluster adopts them if
+// they are newer than its own, which happens when it is recovered on a node that was behind.
 type ReturnSettings struct {
 	Volume uint32 `json:"volume,omitzero"`
 	// Base is the Volume.Revision that the volume's leader has found to be the cluster's newest.
@@ -216,67 +244,61 @@ func (s *Settings) Return(volume *Volume) Command {
 	}}
 }
 
-// returnSettings adopts a volume's settings. Even if that is impossible, it makes the cluster's
-// revision higher than the volume's, so that changes take effect again.
+// returnSettings makes the cluster's settings of a volume the newest again.
 func (c *change) returnSettings(returned *ReturnSettings) error {
 	volume := c.state.VolumeByID(returned.Volume)
 	if volume == nil || volume.Revision != returned.Base {
 		return refuse(CodeConflict, "the volume's settings have changed in the meantime")
 	}
 
-	// reviseSettings then finds a change, and adds one.
+	if returned.Revision > volume.Revision {
+		c.adoptSettings(volume, returned)
+	}
+
+	// reviseSettings then finds a change, and gives out a higher revision.
 	volume.Revision = max(volume.Revision+1, returned.Revision)
-	c.state.Revision++
+	volume.MayBeOlder = false
+	return nil
+}
+
+// adoptSettings replaces a volume's settings with newer ones. It gives up only what the rest of the
+// state rules out, because anything else would take the volume back to older settings. A job whose
+// secret is lost stays, and fails with an alert.
+func (c *change) adoptSettings(volume *Volume, returned *ReturnSettings) {
+	name := volume.Spec.Name
+	spec := withPlacement(returned.Spec, &volume.Spec)
+	if err := c.state.checkCollisions(&spec); err != nil {
+		spec.Address = volume.Spec.Address
+		spec.Listen = volume.Spec.Listen
+		spec.NodePort = volume.Spec.NodePort
+		c.event(event.Config, noNode, name, "is back at an earlier address: %v", err)
+		setSeverity(c, event.Warning)
+	}
+
+	volume.Spec = spec
+	if returned.Keys.Revision != volume.Keys.Revision {
+		volume.Keys = returned.Keys
+	}
 	for _, revocation := range returned.Revoked {
 		if !c.state.IsRevoked(0 /* node */, revocation.Serial) {
 			c.addRevoked(revocation)
 		}
 	}
 
-	name := volume.Spec.Name
-	before := c.state.clone()
-	adoptSettings(c.state, volume, returned)
-	if err := checkAdopted(c, before, volume); err != nil {
-		*volume = *before.VolumeByID(volume.ID)
-		c.event(event.Config, noNode, name, "had settings that the cluster has lost, and cannot have them back "+
-			"(%v): check them with `holdfast config show`", err)
-		setSeverity(c, event.Warning)
-		return nil
-	}
-
+	c.state.Revision++
+	c.dropDanglingReferrals()
 	c.event(event.Config, noNode, name, "has given its newest settings back to the cluster, which had lost them")
-	return nil
 }
 
-// adoptSettings copies returned settings to a volume. Those that say where its copies are stay as
-// they are, because the nodes and the disks may have changed with the recovery.
-func adoptSettings(s *State, volume *Volume, returned *ReturnSettings) {
-	spec := returned.Spec
-	spec.Name = volume.Spec.Name
-	spec.Group = volume.Spec.Group
-	spec.Disk = volume.Spec.Disk
-	spec.Encryption = volume.Spec.Encryption
-	spec.Copies = volume.Spec.Copies
-	spec.Nodes = volume.Spec.Nodes
-	spec.Prefer = volume.Spec.Prefer
-
-	dangles := func(export config.Export) bool {
-		target, _ := export.Target()
-		return target != "" && s.Volume(target) == nil
-	}
-	spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), dangles)
-
-	volume.Spec = spec
-	volume.Keys = returned.Keys
-}
-
-// checkAdopted returns an error if the rest of the state rules out a volume's adopted settings. The
-// command as a whole must not fail for that, or no change would ever reach the volume again.
-func checkAdopted(c *change, before *State, volume *Volume) error {
-	return errors.Join(
-		c.state.checkVolume(&volume.Spec),
-		c.checkReferrals(),
-		CheckSecretUses(before, c.state.Spec()),
-		c.checkLocks(before),
-	)
+// withPlacement returns spec with the settings of other that say where a volume's copies are. Those
+// are the cluster's to decide, because the nodes and the disks may have changed with a recovery.
+func withPlacement(spec config.VolumeSpec, other *config.VolumeSpec) config.VolumeSpec {
+	spec.Name = other.Name
+	spec.Group = other.Group
+	spec.Disk = other.Disk
+	spec.Encryption = other.Encryption
+	spec.Copies = other.Copies
+	spec.Nodes = other.Nodes
+	spec.Prefer = other.Prefer
+	return spec
 }

@@ -66,6 +66,27 @@ func TestReturnSettings(t *testing.T) {
 	b.refused(CodeConflict, lost.Return(volume))
 }
 
+func TestSettingsWaitAfterRecovery(t *testing.T) {
+	b := newBench(t)
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
+	b.join("b", RoleData)
+	before := b.m.State().Volume("v")
+	b.must(Command{Recover: &Recover{On: 1, Volumes: []uint32{before.ID}, Alone: true}})
+
+	b.refusedWith(CodeConflict, "since the cluster was recovered", withSize(b, 1<<30))
+	b.must(Command{SetUser: &SetUser{New: true, User: User{Name: "ada", Role: UserOwner, Hash: "h"}}})
+	volume := b.m.State().Volume("v")
+	if volume.Revision != before.Revision {
+		t.Errorf("got revision %d before the volume has been heard, want %d", volume.Revision, before.Revision)
+	}
+
+	b.must(SettingsOf(b.m.State(), volume).Return(volume))
+	if got := b.m.State().Volume("v").Revision; got <= before.Revision {
+		t.Errorf("got revision %d afterward, want more than %d", got, before.Revision)
+	}
+	b.must(withSize(b, 1<<30))
+}
+
 func TestCommandsNeedTheirCredential(t *testing.T) {
 	user := User{Name: "ada", Role: UserOwner, Hash: "h"}
 	withOtherToken := user

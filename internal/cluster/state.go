@@ -230,6 +230,10 @@ type Volume struct {
 	// clusterversion.CarriedSettings. It is at least the time of the change in milliseconds, so
 	// that a cluster that has lost changes in a recovery does not give their revisions out again.
 	Revision uint64 `json:"revision,omitzero"`
+	// MayBeOlder means that the cluster was recovered on a node that may have been behind, so that
+	// the volume may carry newer settings than these. They get no new revision, which would
+	// override those, until the volume's leader has sent ReturnSettings.
+	MayBeOlder bool `json:"may_be_older,omitzero"`
 	// MovingFrom maps the nodes whose replicas are not on Spec.Disk yet to the disks that have
 	// them.
 	MovingFrom map[uint64]string `json:"moving_from,omitzero"`

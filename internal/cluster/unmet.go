@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // These settings are unmet if nodes cannot hold the copies that a volume lacks.
@@ -15,6 +16,8 @@ const (
 type UnmetSetting struct {
 	Setting string // the setting, described as a noun phrase
 	Why     string // the cause and the remedy
+	// Command has the words of the command that Why suggests, if it is complete.
+	Command []string
 }
 
 // UnmetSettings lists the settings of a volume that are not in effect. It finds only the cases that
@@ -44,13 +47,11 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 
 	var unmet []UnmetSetting
 	members := volume.DataMembers()
-	remedy := fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", volume.Spec.Name)
+
 	if len(resource.Prefer) > 0 {
 		if node := s.NodeNamed(resource.Prefer[0]); node != nil && !slices.Contains(members, node.Number) {
-			unmet = append(unmet, UnmetSetting{
-				Setting: "the preference for node " + node.Name,
-				Why:     "that node has no copy; " + remedy,
-			})
+			preference := UnmetSetting{Setting: "the preference for node " + node.Name, Why: "that node has no copy"}
+			unmet = append(unmet, s.withMove(preference, volume, members[len(members)-1], node))
 		}
 	}
 	if len(resource.Nodes) > 0 {
@@ -60,6 +61,7 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 	// A zone is crowded if it holds several copies that are a majority of all copies.
 	copies := make(map[string]int)
 	crowded := ""
+	var inCrowded uint64 // a member in that zone
 	for _, member := range members {
 		if node := s.Node(member); node != nil && node.Zone != "" {
 			copies[node.Zone]++
@@ -67,6 +69,7 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 			hasMajority := 2*copies[node.Zone] > len(members)
 			if hasSeveral && hasMajority {
 				crowded = node.Zone
+				inCrowded = member
 			}
 		}
 	}
@@ -79,10 +82,25 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 		node := &s.Nodes[i]
 		inUnusedZone := node.Zone != "" && copies[node.Zone] == 0
 		if inUnusedZone && s.mayReceiveReplica(resource, node) {
-			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s",
-				copies[crowded], len(members), crowded, node.Zone, remedy)
-			return append(unmet, UnmetSetting{Setting: "the distribution across zones", Why: why})
+			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s",
+				copies[crowded], len(members), crowded, node.Zone)
+			distribution := UnmetSetting{Setting: "the distribution across zones", Why: why}
+			return append(unmet, s.withMove(distribution, volume, inCrowded, node))
 		}
 	}
+	return unmet
+}
+
+// withMove adds the remedy of moving a volume's copy from one node to another.
+func (s *State) withMove(unmet UnmetSetting, volume *Volume, from uint64, to *Node) UnmetSetting {
+	names := []string{to.Name}
+	for _, member := range volume.DataMembers() {
+		if member != from {
+			names = append(names, s.NodeName(member))
+		}
+	}
+
+	unmet.Command = []string{"holdfast", "volume", "set", volume.Spec.Name, "--nodes", strings.Join(names, ",")}
+	unmet.Why += "; to move a copy there, run `" + strings.Join(unmet.Command, " ") + "`"
 	return unmet
 }

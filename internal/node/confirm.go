@@ -38,9 +38,9 @@ func needOf(op *api.Operation, caller apiserver.Caller, header http.Header) need
 	isNode := caller.Node != 0
 
 	switch {
-	case op == api.OpTunnel.Operation:
-		// A failover must not wait for the cluster's group. The volume's settings list who may
-		// open a tunnel; see tunnelServer.
+	case op == api.OpTunnel.Operation && caller.Credential.Session == "":
+		// A failover must not wait for the cluster's group. The volume's settings list the tokens
+		// that may open a tunnel; see tunnelServer.
 		return needsNothing
 	case op == peerapi.OpCommand.Operation:
 		return needsNothing // the state machine decides
@@ -86,15 +86,16 @@ func confirmFor(member *clustergroup.Member, op *api.Operation, w http.ResponseW
 
 	switch needOf(op, caller, r.Header) {
 	case needsNothing:
-		return nil
+		// The state as it is may still know that the credential was withdrawn.
 
 	case prefersCurrent:
 		_, err := member.Confirm(ctx, readTimeout)
-		if errors.Is(err, clustergroup.ErrBehind) && caller.Party.Remote() {
+		isRoot := !caller.Party.Remote() && caller.Node == 0
+		if errors.Is(err, clustergroup.ErrBehind) && !isRoot {
 			return err // what this node lacks may be the caller's revocation
 		}
 		if err != nil {
-			apiserver.Doubt(w, r, err)
+			apiserver.Doubt(w, r, err, op.Reads())
 		}
 
 	case needsCurrent:
@@ -107,7 +108,7 @@ func confirmFor(member *clustergroup.Member, op *api.Operation, w http.ResponseW
 
 // errUnconfirmed returns the refusal of a request that needs the current state.
 func errUnconfirmed(op *api.Operation, caller apiserver.Caller, why error) error {
-	advice := "Volumes whose own nodes are up are still served"
+	advice := "Use another node, or see `holdfast status`"
 	switch {
 	case errors.Is(why, clustergroup.ErrBehind):
 		return fmt.Errorf("nothing was done, because %w", why)

@@ -706,7 +706,7 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 	peer := linkConn.Peer()
 	caller := apiserver.Caller{Name: peer.String(), Node: peer.Node, Party: n.state().PartyOf(peer), Certificate: peer}
 	if peer.Kind == identity.KindNode {
-		caller.Credential.Node = peer.Node
+		caller.Credential.Nodes[0] = peer.Node
 	} else {
 		caller.Credential.Serial = peer.Serial
 	}

@@ -270,6 +270,7 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 			Kind:    api.FaultNotInEffect,
 			Setting: unmet.Setting,
 			Detail:  unmet.Why,
+			Command: unmet.Command,
 		})
 	}
 	return status

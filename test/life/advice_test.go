@@ -140,6 +140,9 @@ func (a *advisor) holds(condition api.Condition, alert *api.Alert, next *api.Ste
 	switch condition {
 	case "", api.IfFinished, api.IfTrusted:
 		return true
+	case api.IfWanted:
+		// The administrator wants the settings to be in effect, and has no use for old copies.
+		return alert.Code == "not-in-effect" || alert.Code == "copies-kept"
 	case api.IfPersists:
 		return lasted >= persistsAfter
 	case api.IfLost:
@@ -233,6 +236,10 @@ func (a *advisor) runCommand(words []string, on []*machine) {
 			a.join(issued, old.Role)
 			old.leaving = issued.ok && a.machines[len(a.machines)-1].up
 		}
+
+	case "volume set":
+		a.grown = true
+		a.on(at, args...)
 
 	case "node readmit":
 		issued := a.on(at, append(slices.Clone(args), "-o", "json")...)

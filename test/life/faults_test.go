@@ -181,7 +181,7 @@ func stepClock(t *turn) {
 	if t.oneIn(2) {
 		skew = -skew
 	}
-	t.say("# the clock of node %s is stepped, and is now %v ahead", m.Name, skew)
+	t.say("# the clock of node %s is stepped, and is now wrong by %v", m.Name, skew)
 	m.Machine.SetSkew(skew)
 	t.disturb(m, 0)
 }

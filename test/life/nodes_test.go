@@ -40,6 +40,8 @@ type machine struct {
 	leaving bool
 	// troubled means that something has been done to it since the status was last OK.
 	troubled bool
+	// fenced counts how often the other node of a pair has fenced it.
+	fenced int
 	// servesFencing is set while serveFencing runs for it.
 	servesFencing bool
 }
@@ -311,7 +313,12 @@ func (t *turn) fence(by *machine, order string) pair.Report {
 	}
 
 	for _, other := range t.machines {
-		if other != by && !other.off {
+		if other == by {
+			continue
+		}
+
+		other.fenced++
+		if !other.off {
 			t.say("# node %s fences node %s", by.Name, other.Name)
 			t.powerOff(other)
 		}

@@ -2,15 +2,23 @@ package life
 
 import (
 	"context"
+	"errors"
+	"net"
+	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
 )
 
 // A scenario is a story that is written by hand, because it has once broken a rule.
@@ -28,11 +36,16 @@ var scenarios = []scenario{
 	{"more backups", twoAndWitness, moreBackups, "old settings", ruleRetention},
 	{"more snapshots", twoAndWitness, moreSnapshots, "old settings", ruleRetention},
 	{"recovery on a node that is behind", threeNodes, recoveryBehind, "old settings", ruleAccess},
+	{"recovery without a secret", threeNodes, recoveryWithoutSecret, "old settings", ruleRetention},
+	{"command during a recovery", threeNodes, commandDuringRecovery, "old settings", ruleAccess},
+	{"recovery without the finalization", upgraded, recoveryWithoutFinalization, "old settings", ruleAccess},
 	{"more backups before finalizing", upgradedWithWitness, moreBackups, "old settings", ruleRetention},
 	{"new export before finalizing", upgradedWithWitness, newExportsHandles, "old settings", ruleData},
 	{"revoked certificate", threeNodes, revokedCertificate, "unconfirmed requests", ruleAccess},
+	{"removed node", fiveNodes, removedNode, "unconfirmed requests", ruleAccess},
 	{"nothing to change", threeNodes, nothingToChange, "unconfirmed requests", ruleAccess},
 	{"not found", threeNodes, notFound, "unconfirmed requests", ruleTruth},
+	{"output of a node that is cut off", threeNodes, cutOffNode, "unconfirmed requests", ruleTruth},
 	{"status while a node is behind", threeNodes, statusBehind, "hidden lag", ruleStatus},
 	{"one broken link", threeNodes, oneBrokenLink, "no relay", ruleTruth},
 	{"isolated node", threeNodes, isolatedNode, "no advice about the network", ruleAdvice},
@@ -185,17 +198,74 @@ func moreSnapshots(t *turn) {
 	t.checkSnapshots(v, v.data(), clientTimeout)
 }
 
+// recoverBehind loses all nodes but one that is behind, and recovers the cluster there.
+func (t *turn) recoverBehind(survivor *machine) {
+	t.desk = nil
+	t.calm = false
+	t.recoverOn(survivor)
+}
+
 func recoveryBehind(t *turn) {
 	v := t.volumes[0]
 	survivor := t.leaveBehind()
 	t.setAccess(v, v.data(), noAccess)
-
-	t.desk = nil
-	t.calm = false
-	t.recoverOn(survivor)
+	t.recoverBehind(survivor)
 	t.followAdvice()
 
 	// The cluster must have learned of the change too, or the next one would undo it.
+	t.holdfast("volume", "set", v.name, "--reserve", "65MiB")
+}
+
+func recoveryWithoutSecret(t *turn) {
+	v := t.volumes[0]
+	t.addJob(v, 1)
+	survivor := t.leaveBehind()
+	t.setRetention(v, 10)
+	for range 2 {
+		t.backUp(v)
+		t.checkBackups(v)
+	}
+
+	repository := t.path("second")
+	t.site.Must(os.Mkdir(repository, 0o700))
+	t.holdfast("backup", "set", v.name, "second", "--repository", repository, "--key-file", t.storeKey(), "--force")
+
+	t.recoverBehind(survivor)
+	t.sleep(noticeTime)
+	t.backUp(v)
+	t.checkBackups(v)
+	t.holdfast("backup", "remove", v.name, "second")
+}
+
+func commandDuringRecovery(t *turn) {
+	v := t.volumes[0]
+	survivor := t.leaveBehind()
+	t.setAccess(v, v.data(), noAccess)
+
+	// A new owner changes the settings of every volume. The script gets through as soon as the
+	// cluster has a leader again.
+	var retrying sync.WaitGroup
+	defer t.outside(retrying.Wait)
+	retrying.Go(func() {
+		t.take(step{action: action{do: func(t *turn) {
+			args := []string{"user", "add", "script", "--token", "--role", "owner"}
+			for began := time.Now(); time.Since(began) < time.Minute; t.sleep(time.Millisecond) {
+				if len(t.machines) == 1 && t.execute("script#", survivor.Machine, survivor.File, "", args).ok {
+					return
+				}
+			}
+		}}})
+	})
+	t.recoverBehind(survivor)
+}
+
+func recoveryWithoutFinalization(t *turn) {
+	v := t.volumes[0]
+	survivor := t.leaveBehind()
+	t.holdfast("node", "finalize-upgrade", "--yes")
+	t.setAccess(v, v.data(), noAccess)
+	t.recoverBehind(survivor)
+	t.followAdvice()
 	t.holdfast("volume", "set", v.name, "--reserve", "65MiB")
 }
 
@@ -211,6 +281,41 @@ func revokedCertificate(t *turn) {
 
 	t.desk = behind
 	t.attackWith(stolen)
+}
+
+func removedNode(t *turn) {
+	defer t.reconnect()
+	behind := t.leaveBehind()
+	stolen := t.machines[slices.IndexFunc(t.machines[3:], func(m *machine) bool { return m != behind })+3]
+	id, err := identity.Load(identity.Dir(stolen.Dir))
+	t.site.Must(err)
+	credentials, err := id.Credentials()
+	t.site.Must(err)
+
+	t.discard(stolen)
+	t.sleep(noticeTime)
+	removal := t.holdfast("node", "remove", stolen.Name, "--force")
+	if !strings.Contains(removal.errOut, "not confirmed") {
+		t.fail(ruleAccess, "the removal has not warned about node %s", behind.Name)
+	}
+
+	var filesErr, commandErr error
+	t.asProcess(t.guest, "# the thief calls node "+behind.Name, func(ctx context.Context) reply {
+		dialer := link.Dialer{Creds: credentials}
+		thief := peerapi.NewRemoteClient(behind.Name, "" /* by */, func(ctx context.Context) (net.Conn, error) {
+			return dialer.Dial(ctx, behind.Peer, 0 /* node */, link.ProtoAPI)
+		})
+		defer thief.Close()
+
+		_, filesErr = thief.Files(ctx, "v1", api.FileListOptions{Path: "/data"})
+		result, err := thief.Do(ctx, cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
+		commandErr = errors.Join(err, result.Err())
+		return reply{ok: true}
+	})
+	if filesErr == nil || commandErr == nil {
+		t.fail(ruleAccess, "a removed node gets %v for files and %v for a command, want two errors",
+			filesErr, commandErr)
+	}
 }
 
 func nothingToChange(t *turn) {
@@ -233,6 +338,25 @@ func notFound(t *turn) {
 	t.desk = behind
 	t.calm = false
 	t.mustKnow(t.holdfast("export", "set", "v1", "/new", "--quota", "1GiB"), "export", "/new")
+}
+
+// cutOffNode asks a node that knows nothing for what only the others know.
+func cutOffNode(t *turn) {
+	leader, _ := t.leaders()
+	cutOff := t.otherThan(leader)
+	for _, m := range t.machines {
+		t.setLink(cutOff, m, platformtest.Cut)
+	}
+	t.sleep(noticeTime)
+
+	for _, command := range []string{
+		"clients", "node list", "group list", "volume list", "export list", "user list", "cert list", "explain v1",
+		"events", "config show",
+	} {
+		if t.on(cutOff, strings.Fields(command)...).inEffect() {
+			t.fail(ruleTruth, "`holdfast %s` does not say that its output may be old", command)
+		}
+	}
 }
 
 func statusBehind(t *turn) {

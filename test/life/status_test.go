@@ -60,9 +60,19 @@ func trustStatus(t *turn) {
 	m := t.someNode()
 	t.say("# node %s loses its power", m.Name)
 	t.powerOff(m)
+	t.awaitFencing(m)
 	t.checkServed("without node " + m.Name + ", although the status said OK")
 	if t.oneIn(2) {
 		t.start(m)
+	}
+}
+
+// awaitFencing waits until the other node of a pair has fenced m. It holds back for up to half a
+// minute, in case m is alive and the better one.
+func (t *turn) awaitFencing(m *machine) {
+	before := m.fenced
+	for began := time.Now(); t.isPair() && m.fenced == before && time.Since(began) < time.Minute; {
+		t.sleep(fencePoll)
 	}
 }
 

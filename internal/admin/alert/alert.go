@@ -308,7 +308,7 @@ func isIsolated(status *api.Status) bool {
 	asked := false
 	for i := range status.Nodes {
 		switch state := status.Nodes[i].State; {
-		case state == api.NodeAnswers:
+		case state == api.NodeAnswers, state == api.NodeOldKeys:
 			return false
 		case state == api.NodeSilent || state.Untrusted():
 			asked = true

@@ -26,8 +26,14 @@ func eachGroup(check func(status *view, group *api.GroupStatus, found func(findi
 // fixCause begins the remedy of an alert that sets NamesCause.
 const fixCause = "Fix this cause"
 
-// fixCauseOfFault is the Remedy of a rule whose fault describes its own cause.
-func fixCauseOfFault(_ string, fault *api.Fault) remedy { return other(fixCause, fault.Node) }
+// fixCauseOfFault is the remedy of an alert that ends with the fault's own words.
+func fixCauseOfFault(_ string, fault *api.Fault) remedy {
+	fix := other(fixCause, fault.Node)
+	if fault.Command != nil {
+		fix.steps = append(fix.steps, api.Step{Action: api.ActionRun, Command: fault.Command, If: api.IfWanted})
+	}
+	return fix
+}
 
 // startOrConfirmRemedy returns the remedy for a node that may be running without responding.
 func startOrConfirmRemedy(node string) remedy {

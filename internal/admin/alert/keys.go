@@ -14,14 +14,18 @@ func oldKeys(status *view, found func(finding)) {
 	const missed = " is shut out, because it has missed the replacement of the cluster's keys"
 	const caution = "Readmit it only if its disks have not been in the wrong hands"
 
-	if len(status.nodesIn(api.NodeNewKeys)) > 0 {
-		readmit := holdfast("node", "readmit", status.Node).on(status.dataNodeAmong(status.nodesIn(api.NodeNewKeys)))
+	if others := status.nodesIn(api.NodeNewKeys); len(others) > 0 {
+		readmit := holdfast("node", "readmit", status.Node).on(status.dataNodeAmong(others))
 		found(finding{
 			Node:     status.Node,
 			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
-			Remedy:   join(run("Run ", readmit).when(api.IfTrusted), prose(" on another data node")),
-			Detail:   caution,
+			Remedy: join(
+				run("Run ", readmit).when(api.IfTrusted),
+				prose(" on another data node"),
+				query(", and check the status there if that fails", others...).when(api.IfPersists),
+			),
+			Detail: caution,
 		})
 	}
 

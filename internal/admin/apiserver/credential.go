@@ -39,7 +39,9 @@ func passedCredential(header http.Header, own cluster.Credential) (cluster.Crede
 		return own, api.Errorf(http.StatusBadRequest, "read the header %s: %v", api.HeaderCredential, err)
 	}
 
-	// A node that was removed must not hide behind another caller.
-	passed.Node = own.Node
+	passed, ok := passed.Via(own.Nodes[0])
+	if !ok {
+		return own, api.Errorf(http.StatusLoopDetected, "the request was forwarded too often: try again")
+	}
 	return passed, nil
 }

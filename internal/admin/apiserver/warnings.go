@@ -49,10 +49,13 @@ func Warn(ctx context.Context, format string, args ...any) {
 }
 
 // Doubt records that a request is served from a cluster state that may be out of date, for the
-// given reason. The response then has a warning, and does not claim that something is missing.
-func Doubt(w http.ResponseWriter, r *http.Request, why error) {
+// given reason. The response then does not claim that something is missing. If the request only
+// reads, the response also has a warning.
+func Doubt(w http.ResponseWriter, r *http.Request, why error, onlyReads bool) {
 	// The header is set at once, because a handler may write the response itself.
-	w.Header().Add(api.HeaderWarning, url.PathEscape("this may be out of date, because "+why.Error()))
+	if onlyReads {
+		w.Header().Add(api.HeaderWarning, url.PathEscape("this may be out of date, because "+why.Error()))
+	}
 
 	collected := warningsOf(r.Context())
 	collected.mu.Lock()

@@ -80,16 +80,22 @@ func (e Env) awaitWithdrawal(ctx context.Context, cmd *cluster.Command, before, 
 	case withdrawsCredential && after.Version < clusterversion.CommandCredentials:
 		risk = "accept the old credential, because the upgrade is not final"
 	case withdrawsCredential:
-		risk = "show the status and the settings to the old credential, but refuses changes and files"
+		risk = "let the old credential read the status, the settings and the events, but refuses changes and files"
 	case deletesVolume:
 		risk = "serve a copy of the deleted volume"
 	default:
 		return
 	}
 
+	e.warnUnconfirmed(ctx, after, risk)
+}
+
+// warnUnconfirmed waits briefly until all nodes have state, and warns about those that have not.
+// risk says what such a node may still do.
+func (e Env) warnUnconfirmed(ctx context.Context, state *cluster.State, risk string) {
 	ctx, cancel := onOwnBehalf(ctx, confirmTimeout)
 	defer cancel()
-	for _, name := range e.Unconfirmed(ctx, after.Count) {
+	for _, name := range e.Unconfirmed(ctx, state.Count) {
 		apiserver.Warn(ctx, "node %s has not confirmed the change. Until it has caught up, it may still %s", name, risk)
 	}
 }

@@ -157,6 +157,14 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 		}
 		return removalText(state, current, node.ID, name), nil
 	})
+	if err != nil {
+		return result, err
+	}
+
+	state, err := n.Cluster.State(ctx)
+	if err == nil {
+		n.warnUnconfirmed(ctx, state, "accept connections from node "+name)
+	}
 	return result, err
 }
 

@@ -108,6 +108,11 @@ func CheckReferrals(volumes []*VolumeSpec) error {
 	return nil
 }
 
+// CanFollow reports whether clients can follow one referral of v, given all volumes.
+func (v *VolumeSpec) CanFollow(referral *Export, volumes []*VolumeSpec) bool {
+	return v.checkFollowable(referral, volumes, sortedExportsCache{}) == nil
+}
+
 // checkFollowable checks that clients can follow one referral of v. The error continues a sentence
 // that ends in "but".
 func (v *VolumeSpec) checkFollowable(referral *Export, volumes []*VolumeSpec, cache sortedExportsCache) error {

@@ -27,7 +27,7 @@ var ErrBehind = cause.Errorf(cause.Unavailable, "is behind the cluster's leader"
 // Progress implements peerapi.OpProgress.
 func (g *Member) Progress() peerapi.Progress {
 	// The lease is checked first. A state that is read later has at least what the leader had then.
-	current := g.ServingTerm() != 0
+	current := g.ServingTerm() != 0 && g.aloneDecision.Load() == nil
 	state, index := g.StateAndIndex()
 	return peerapi.Progress{Count: state.Count, Index: index, Current: current && state.ID != ""}
 }
@@ -48,8 +48,8 @@ func (g *Member) Confirm(ctx context.Context, timeout time.Duration) (cluster.Co
 	target, found := g.awaitLeadersProgress(limited, hopeless)
 	if !found {
 		return cluster.Confirmed{}, api.Errorf(http.StatusServiceUnavailable,
-			"node %s cannot confirm that it has the cluster's current settings: it finds no leader, which needs "+
-				"a majority of the nodes", g.cfg.Identity.Name)
+			"node %s cannot confirm that it has the cluster's current settings: it is not in contact with "+
+				"a node that manages the cluster", g.cfg.Identity.Name)
 	}
 
 	for {

@@ -438,7 +438,7 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 			poll.Stop()
 			return result, api.Errorf(http.StatusServiceUnavailable,
 				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other "+
-					"before anything can be configured. Volumes whose own nodes are up are still served",
+					"before anything can be configured. The change may still take effect; see `holdfast status`",
 				len(g.State().Nodes))
 		}
 		poll.Stop()
@@ -465,6 +465,10 @@ func shouldRetry(ctx context.Context, err error) bool {
 func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	if g.State().ID == "" {
 		return cluster.Result{}, core.ErrNotLeader // the cluster is being created, or this node has just joined
+	}
+	if g.aloneDecision.Load() != nil {
+		// The recovery must come first, because it marks the settings that may be old.
+		return cluster.Result{}, core.ErrNotLeader
 	}
 	if err := g.State().CheckSettings(&cmd); err != nil {
 		return cluster.Result{}, err

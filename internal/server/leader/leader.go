@@ -148,7 +148,8 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 		canceled := !wait.AtMost(ctx, pause, changed)
 		if canceled || time.Now().After(deadline) || interruptions > maxInterruptions {
 			return api.Errorf(http.StatusServiceUnavailable,
-				"volume %s is not being served (see `holdfast status`): %v", volume, err)
+				"volume %s is not being served, or this node cannot reach its leader (see `holdfast status`): %v",
+				volume, err)
 		}
 		apiserver.Progress(ctx, "waiting until volume "+volume+" is served")
 	}

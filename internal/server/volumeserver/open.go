@@ -342,16 +342,17 @@ func (s *Server) connectStorage(cfg *Config) {
 	}
 
 	*s.intake = intake{
-		environment:   s.environment,
-		disk:          s.disk,
-		replica:       s.replica,
-		healer:        s.healer,
-		space:         s.space,
-		volumeMetrics: s.volumeMetrics,
-		reporter:      s.reporter,
-		fullDisk:      s.fullDisk,
-		applied:       &s.changes,
-		spaceWait:     s.reporter.spaceWait,
+		environment:    s.environment,
+		carriedChanged: s.settings.carriedChanged,
+		disk:           s.disk,
+		replica:        s.replica,
+		healer:         s.healer,
+		space:          s.space,
+		volumeMetrics:  s.volumeMetrics,
+		reporter:       s.reporter,
+		fullDisk:       s.fullDisk,
+		applied:        &s.changes,
+		spaceWait:      s.reporter.spaceWait,
 	}
 
 	s.checker = &checker{

@@ -43,15 +43,16 @@ const spaceCheckBytes = 1 << 20
 // disk.
 type intake struct {
 	environment
-	disk          *capacity.Disk
-	replica       *Member
-	healer        *heal.Healer
-	space         *space
-	volumeMetrics *metrics.Volume
-	reporter      *reporter
-	fullDisk      *fullDisk
-	spaceWait     *spaceWait
-	applied       *wait.Changes // signaled when entries have been applied
+	disk           *capacity.Disk
+	replica        *Member
+	healer         *heal.Healer
+	space          *space
+	volumeMetrics  *metrics.Volume
+	reporter       *reporter
+	fullDisk       *fullDisk
+	spaceWait      *spaceWait
+	applied        *wait.Changes // signaled when entries have been applied
+	carriedChanged chan struct{} // that of settings
 
 	outgrown atomic.Bool // the replica did not fit, and the server is about to be reopened
 }
@@ -117,6 +118,7 @@ func (m *machine) Install(r io.Reader) error {
 	if err == nil {
 		m.intake.disk.Shortages.Forget(m.intake.number)
 		m.intake.healer.AfterInstall()
+		wait.Notify(m.intake.carriedChanged)
 		return nil
 	}
 

@@ -3,7 +3,6 @@ package volumeserver
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -89,7 +88,7 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 	rc.problems.SetResult(api.FaultNotInEffect, publishSetting,
 		errors.Join(settingsErr, exportsErr, limitErr, versionErr, budgetErr))
 	if err := rc.settings.giveBack(ctx); err != nil {
-		return fmt.Errorf("give the volume's settings back to the cluster: %w", err)
+		rc.log.Info("failed to give the volume's settings back to the cluster; retrying", "err", err)
 	}
 
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change

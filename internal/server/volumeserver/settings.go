@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -172,12 +173,14 @@ func (st *settings) checkSize(entry volume.Settings) (err error) {
 	return err
 }
 
-// giveBack returns the settings in effect to a cluster that has lost them in a recovery. It does
-// nothing if this node is merely behind.
+// giveBack returns the settings in effect to a cluster that may have lost them in a recovery. It
+// does nothing if this node is merely behind.
 func (st *settings) giveBack(ctx context.Context) error {
 	inForce := st.inForce.Load()
-	isOlder := func(vol *cluster.Volume) bool { return vol != nil && vol.Revision < inForce.Revision }
-	if !isOlder(st.host.State().VolumeByID(st.number)) {
+	mayBeOlder := func(vol *cluster.Volume) bool {
+		return vol != nil && (vol.MayBeOlder || vol.Revision < inForce.Revision)
+	}
+	if !mayBeOlder(st.host.State().VolumeByID(st.number)) {
 		return nil
 	}
 
@@ -186,12 +189,16 @@ func (st *settings) giveBack(ctx context.Context) error {
 		return nil // the status shows that the node is behind, or that the cluster has no leader
 	}
 	vol := confirmed.VolumeByID(st.number)
-	if !isOlder(vol) {
+	if !mayBeOlder(vol) {
 		return nil
 	}
 
 	cmd := inForce.Return(vol)
-	cmd.Agreed, _ = st.host.AgreedTime(ctx) // without a majority, no lock has ended
+	if confirmed.Version < clusterversion.CarriedSettings {
+		// That the volume carries settings proves that the upgrade was finalized. The next round
+		// returns them.
+		cmd = cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: clusterversion.CarriedSettings}}
+	}
 	result, err := st.host.Do(ctx, "volume "+st.name, cmd)
 	if err != nil {
 		return err
