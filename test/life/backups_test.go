@@ -271,6 +271,7 @@ func setUpMirror(t *turn) {
 
 	t.say("# a second cluster is formed, with the node far")
 	options := nodetest.Options{Roles: nodetest.OneDataNode, Beside: t.site, Extra: "    copies: 1\n"}
+	options.Tuning.SegmentBytes = 4 << 20 // the least that `log_segment` allows; a mirror's entries exceed 1 MiB
 	site := nodetest.New(t.test, options)
 	site.AddVolume()
 	far := &machine{Node: site.Nodes[0], up: true}

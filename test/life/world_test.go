@@ -80,8 +80,8 @@ func newWorld(test *recorder, shape layout) *world {
 		claimed: map[string]bool{},
 		broken:  map[[2]*machine]bool{},
 	}
-	for _, node := range site.Nodes {
-		w.machines = append(w.machines, &machine{Node: node, up: true})
+	for _, member := range site.Nodes {
+		w.machines = append(w.machines, &machine{Node: member, up: true})
 	}
 	return w
 }

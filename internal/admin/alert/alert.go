@@ -88,6 +88,14 @@ type finding struct {
 
 // alert converts a finding of the rule with the given code.
 func (f *finding) alert(code string) api.Alert {
+	// A node that is cut off may not know the cause. Its verdict says to query another node, so the
+	// steps must too.
+	steps := f.Remedy.steps
+	queries := slices.ContainsFunc(steps, func(step api.Step) bool { return step.Action == api.ActionQuery })
+	if f.Severity == api.SeverityCutOff && !queries {
+		steps = append(slices.Clip(steps), api.Step{Action: api.ActionQuery, If: api.IfPersists})
+	}
+
 	return api.Alert{
 		Code:       code,
 		Severity:   f.Severity,
@@ -97,7 +105,7 @@ func (f *finding) alert(code string) api.Alert {
 		Affects:    f.Affects,
 		Text:       f.Text,
 		Remedy:     f.Remedy.text,
-		Steps:      f.Remedy.steps,
+		Steps:      steps,
 		Detail:     f.Detail,
 		Cause:      f.Cause,
 		NamesCause: f.NamesCause,
@@ -222,6 +230,7 @@ func (s *view) apply(rule *Rule) {
 		if rule.Lateness {
 			s.blameStarvedNode(rule.Code, &found)
 		}
+		found.Severity = cmp.Or(found.Severity, rule.Severity)
 		alert := found.alert(rule.Code)
 
 		// Several nodes may report the same condition.
@@ -232,9 +241,6 @@ func (s *view) apply(rule *Rule) {
 			return
 		}
 
-		if alert.Severity == "" {
-			alert.Severity = rule.Severity
-		}
 		s.alerts = append(s.alerts, alert)
 	})
 }

@@ -171,9 +171,14 @@ var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.Dataset
 // scheduleFailed reports exports whose scheduled snapshots fail.
 var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for _, trouble := range summary.Unscheduled {
+		advice := join(other(fixCause), wait(", and the missing snapshot is taken within a minute"))
+		if trouble.Code == cause.Busy {
+			advice = wait("Wait until this cause has passed")
+		}
+
 		found(finding{
 			Text:       "the snapshot schedule of " + trouble.Path + " is failing",
-			Remedy:     join(other(fixCause), wait(", and the missing snapshot is taken within a minute")),
+			Remedy:     advice,
 			NamesCause: true,
 			Detail:     trouble.Detail,
 			Cause:      trouble.Cause,

@@ -20,12 +20,8 @@ func oldKeys(status *view, found func(finding)) {
 			Node:     status.Node,
 			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
-			Remedy: join(
-				run("Run ", readmit).when(api.IfTrusted),
-				prose(" on another data node"),
-				query(", and check the status there if that fails", others...).when(api.IfPersists),
-			),
-			Detail: caution,
+			Remedy:   join(run("Run ", readmit).when(api.IfTrusted), prose(" on another data node")),
+			Detail:   caution,
 		})
 	}
 

@@ -212,7 +212,7 @@ func (s *scheduler) step(ctx context.Context) {
 	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
 		// Nothing is carried out. One failure is enough to report the pause and to cause retries.
 		clear(s.doneSchedules)
-		s.noteError(scheduled[0].Path, fmt.Errorf(
+		s.noteError(scheduled[0].Path, cause.Errorf(cause.Busy,
 			"the leader's clock has jumped, so schedules pause until it has been steady for %v",
 			config.Duration(clockSettle)))
 		return
