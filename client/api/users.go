@@ -58,8 +58,6 @@ type UserResult struct {
 	User User `json:"user"`
 	// Token is the new API token, if one was requested. It is shown only once.
 	Token string `json:"token,omitempty" secret:"text"`
-	// Warnings names the nodes and the volumes that have not confirmed the change.
-	Warnings []string `json:"warnings,omitzero"`
 }
 
 // LinkRequest asks for a link that logs its first visitor in to the web page.

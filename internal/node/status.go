@@ -266,12 +266,11 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 		status.Members = append(status.Members, state.NodeName(node))
 	}
 	for _, unmet := range state.UnmetSettings(vol) {
-		status.Faults = append(status.Faults, api.Fault{
-			Kind:    api.FaultNotInEffect,
-			Setting: unmet.Setting,
-			Detail:  unmet.Why,
-			Command: unmet.Command,
-		})
+		fault := api.Fault{Kind: api.FaultNotInEffect, Setting: unmet.Setting, Detail: unmet.Why}
+		if unmet.Command != nil {
+			fault.Suggests = &api.Step{Action: api.ActionRun, Command: unmet.Command, If: api.IfWanted}
+		}
+		status.Faults = append(status.Faults, fault)
 	}
 	return status
 }

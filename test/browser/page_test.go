@@ -47,6 +47,14 @@ func TestFailures(t *testing.T) {
 	browser.Await("main", `AT RISK.*Yes.*None.*What to do.*not responding.*failover`)
 	browser.Audit("at-risk")
 
+	// A removal names the node that has missed it.
+	site.check(site.Holdfast(t.Context(), nodeC, "user", "add", "grafana", "--token"))
+	browser.follow("Settings", "Users", "More for grafana", "Remove grafana")
+	browser.typeName("grafana")
+	browser.Click("Remove")
+	browser.Await("dialog [role=status]", "was removed.*ode a has not confirmed the change")
+	browser.follow("Close", "Overview")
+
 	// Without a majority, a link still logs a browser in.
 	site.check(site.Kill(site.Nodes[1]))
 	browser.Await("main", `reaches no other node.*CUT OFF.*Unknown.*Unknown.*Unknown`)

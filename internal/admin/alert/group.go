@@ -29,8 +29,8 @@ const fixCause = "Fix this cause"
 // fixCauseOfFault is the remedy of an alert that ends with the fault's own words.
 func fixCauseOfFault(_ string, fault *api.Fault) remedy {
 	fix := other(fixCause, fault.Node)
-	if fault.Command != nil {
-		fix.steps = append(fix.steps, api.Step{Action: api.ActionRun, Command: fault.Command, If: api.IfWanted})
+	if fault.Suggests != nil {
+		fix.steps = append(fix.steps, *fault.Suggests)
 	}
 	return fix
 }

@@ -18,6 +18,14 @@ export const signals = new EventTarget();
 
 export const refresh = () => signals.dispatchEvent(new Event("changed"));
 
+/** withWarnings adds to the result of a change where it has not taken effect yet. */
+function withWarnings(result, headers) {
+  // Each warning is percent-encoded, so a space occurs only between two of them.
+  const warnings = headers.get("Holdfast-Warning")?.split(", ").map(decodeURIComponent);
+  if (!warnings) return result;
+  return Object.assign(result ?? {}, { warnings: [...new Set([...(result?.warnings ?? []), ...warnings])] });
+}
+
 /** send sends a request and returns its result, or throws an ApiError. */
 export async function send(method, path, body, signal) {
   const { proof = "" } = localStorage;
@@ -33,7 +41,7 @@ export async function send(method, path, body, signal) {
   } catch {
     throw new ApiError(0, "the node did not respond");
   }
-  if (response.ok) return result;
+  if (response.ok) return method === "GET" ? result : withWarnings(result, response.headers);
 
   // A late refusal of a former session says nothing about the current one.
   const sameSession = proof === (localStorage.proof ?? "");
