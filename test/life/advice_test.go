@@ -1,12 +1,14 @@
 package life
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/base/platform/platformtest"
 )
@@ -203,6 +205,7 @@ func (a *advisor) repairLinks(machines []*machine, all bool) {
 func (a *advisor) repair(m *machine, action api.Action) {
 	switch action {
 	case api.ActionStart:
+		a.finishStart(m)
 		a.start(m)
 	case api.ActionStop:
 		a.stop(m)
@@ -214,6 +217,21 @@ func (a *advisor) repair(m *machine, action api.Action) {
 		m.Machine.SetSkew(0)
 	case api.ActionDeleteKept:
 		a.site.Must(os.RemoveAll(filepath.Join(m.Dir, "kept")))
+	}
+}
+
+// finishStart repairs the disk of a node that hangs while it starts. The other nodes cannot know of
+// that, but an administrator who is told to start the node sees `systemctl start` hang.
+func (a *advisor) finishStart(m *machine) {
+	if !m.up {
+		return
+	}
+
+	_, err := query(a.turn, m, func(ctx context.Context, c *client.Client) (api.Status, error) {
+		return c.BriefStatus(ctx, true /* local */)
+	})
+	if err != nil {
+		m.SystemDisk.Release()
 	}
 }
 
