@@ -117,16 +117,21 @@ type Quorum struct {
 	// Changing is set during a membership change, when both the old and the new members must agree.
 	Changing bool          `json:"changing,omitempty"`
 	Voters   []VoterStatus `json:"voters"`
+	// Learners lists the nodes that receive the settings, and get their votes once they have caught
+	// up.
+	Learners []VoterStatus `json:"learners,omitzero"`
 	// Majority is the number of voters that must be up and connected to each other.
 	Majority int `json:"majority"`
 	// Leaderless is how long there has been no known leader with a majority.
 	Leaderless time.Duration `json:"leaderless_ns,omitempty"`
 }
 
-// Behind returns VoterStatus.Behind for the named node, or 0 if it does not vote.
+// Behind returns VoterStatus.Behind for the named node, or 0 if it is not a member.
 func (q *Quorum) Behind(node string) time.Duration {
-	if voter := lists.Find(q.Voters, func(v *VoterStatus) bool { return v.Node == node }); voter != nil {
-		return voter.Behind
+	for _, member := range slices.Concat(q.Voters, q.Learners) {
+		if member.Node == node {
+			return member.Behind
+		}
 	}
 	return 0
 }

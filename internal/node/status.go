@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
@@ -376,7 +377,7 @@ func (n *Node) quorumStatus(state *cluster.State, raft *core.Status) api.Quorum 
 		Majority: len(raft.Voters)/2 + 1,
 	}
 
-	for _, member := range raft.Voters {
+	describe := func(member transport.MemberID) api.VoterStatus {
 		voter := api.VoterStatus{Node: state.NodeName(member.Node()), ID: member.Node()}
 		at := slices.IndexFunc(raft.Peers, func(peer core.PeerStatus) bool { return peer.ID == member })
 		switch {
@@ -392,7 +393,14 @@ func (n *Node) quorumStatus(state *cluster.State, raft *core.Status) api.Quorum 
 		if raft.Role == core.RoleLeader && at >= 0 {
 			voter.Behind = n.cluster.Behind(raft, &raft.Peers[at])
 		}
-		quorum.Voters = append(quorum.Voters, voter)
+		return voter
+	}
+
+	for _, member := range raft.Voters {
+		quorum.Voters = append(quorum.Voters, describe(member))
+	}
+	for _, member := range raft.Learners {
+		quorum.Learners = append(quorum.Learners, describe(member))
 	}
 	return quorum
 }

@@ -47,6 +47,7 @@ var scenarios = []scenario{
 	{"not found", threeNodes, notFound, "unconfirmed requests", ruleTruth},
 	{"output of a node that is cut off", threeNodes, cutOffNode, "unconfirmed requests", ruleTruth},
 	{"status while a node is behind", threeNodes, statusBehind, "hidden lag", ruleStatus},
+	{"status while a new node is behind", threeNodes, newcomerBehind, "hidden lag", ruleStatus},
 	{"one broken link", threeNodes, oneBrokenLink, "no relay", ruleTruth},
 	{"isolated node", threeNodes, isolatedNode, "no advice about the network", ruleAdvice},
 	{"lock", threeNodes, lockAfterFailover, "locks do not conflict", ruleData},
@@ -370,6 +371,26 @@ func statusBehind(t *turn) {
 	if t.holdfast("move", "v1", "--to", behind.Name).ok {
 		t.fail(ruleStatus, "the volume was moved to node %s, which is behind", behind.Name)
 	}
+}
+
+// newcomerBehind keeps a new node from ever receiving the cluster's log, so that it gets no vote.
+func newcomerBehind(t *turn) {
+	defer t.reconnect()
+	_, t.desk = t.leaders()
+	addNode(t)
+	newcomer := t.machines[len(t.machines)-1]
+	setLinks := func(link platformtest.Link) {
+		for _, m := range t.machines {
+			t.setLink(newcomer, m, link)
+		}
+	}
+
+	setLinks(platformtest.Cut)
+	t.sleep(time.Second)
+	t.hang(newcomer)
+	setLinks(platformtest.Normal)
+	t.sleep(2 * noticeTime)
+	trustStatus(t)
 }
 
 func oneBrokenLink(t *turn) {
