@@ -38,7 +38,8 @@ type machine struct {
 	lost bool
 	// leaving means that a command may have begun to remove the node.
 	leaving bool
-	// troubled means that something has been done to it since the status was last OK.
+	// troubled means that something has been done to it since the status was last OK, or that a
+	// fault of its disks has outlasted that.
 	troubled bool
 	// fenced counts how often the other node of a pair has fenced it.
 	fenced int

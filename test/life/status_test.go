@@ -124,7 +124,8 @@ func (t *turn) settle(status *api.Status) {
 
 	// The machines that the status does not list have left, or have never been admitted.
 	for _, m := range slices.Clone(t.machines) {
-		m.troubled = false
+		// A disk that hangs or is nearly full only shows when something is written to it.
+		m.troubled = m.SystemDisk.Hangs() || m.Disk.Limited()
 		m.leaving = false
 		if status.NodeNamed(m.Name) == nil {
 			t.discard(m)

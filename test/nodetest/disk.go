@@ -45,6 +45,13 @@ func (d *Disk) Resize(size uint64) {
 	d.size = size
 }
 
+// Limited reports whether the disk has a size.
+func (d *Disk) Limited() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.size != 0
+}
+
 // ResizeWhen changes the size once more than used bytes are in use, as if another program took the
 // space at that moment.
 func (d *Disk) ResizeWhen(used, size uint64) {

@@ -112,6 +112,13 @@ func (d *SystemDisk) Release() {
 	}
 }
 
+// Hangs reports whether writes are blocked.
+func (d *SystemDisk) Hangs() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.release != nil
+}
+
 // hangingLog is a log on a SystemDisk.
 type hangingLog struct {
 	durable.Log
