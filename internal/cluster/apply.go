@@ -332,7 +332,9 @@ func (c *change) addToken(token *Token) error {
 	case token.Role != RoleData && token.Role != RoleWitness:
 		return refuse(CodeInvalid, "unknown role %q: the role must be %s or %s", token.Role, RoleData, RoleWitness)
 	case !token.Expires.After(c.cmd.Time):
-		return refuse(CodeInvalid, "the token's expiration time is in the past")
+		return refuse(CodeInvalid, "the token would expire at %s, but the clock of the node that manages the "+
+			"cluster already says %s; give it a longer lifetime, or correct the clock that is wrong",
+			token.Expires.UTC().Format(time.RFC3339), c.cmd.Time.UTC().Format(time.RFC3339))
 	case c.issuerRevoked(token.Issuer):
 		return errIssuerRevoked(token.Issuer)
 	case c.state.Token(token.ID) != nil:

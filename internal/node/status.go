@@ -105,7 +105,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 	dataDir := disks[0]
 	status.DiskFreeBytes = dataDir.FreeBytes
 	status.DiskTotalBytes = dataDir.TotalBytes
-	status.Maintenance = describeMaintenance(state)
+	status.Maintenance = describeMaintenance(state, n.platform.Now())
 
 	for i := range state.Nodes {
 		status.Nodes = append(status.Nodes, n.nodeStatus(state, &state.Nodes[i], &group, disks))
@@ -121,7 +121,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 }
 
 // describeMaintenance returns the reason and the end of the maintenance in progress, or "".
-func describeMaintenance(state *cluster.State) string {
+func describeMaintenance(state *cluster.State, now time.Time) string {
 	maintenance := state.Maintenance
 	if maintenance == nil {
 		return ""
@@ -131,7 +131,7 @@ func describeMaintenance(state *cluster.State) string {
 	switch {
 	case maintenance.Until.IsZero():
 		return why
-	case time.Now().Before(maintenance.Until):
+	case now.Before(maintenance.Until):
 		return why + ", until " + maintenance.Until.Local().Format(time.DateTime)
 	default:
 		return ""

@@ -208,7 +208,7 @@ func (o *Service) checkJoin(known *cluster.Token, request *join.Request) error {
 	}
 
 	if known.Role == cluster.RoleWitness && known.Replaces == "" {
-		return checkWitnessUseful(o.cluster.State(), time.Now())
+		return checkWitnessUseful(o.cluster.State(), o.now())
 	}
 	return nil
 }
@@ -320,7 +320,7 @@ func (o *Service) Token(ctx context.Context, requester string, request api.Token
 		request.Role = cmp.Or(request.Role, string(cluster.RoleData))
 	}
 	if request.Role == string(cluster.RoleWitness) && request.Replaces == "" {
-		if err := checkWitnessUseful(state, time.Now()); err != nil {
+		if err := checkWitnessUseful(state, o.now()); err != nil {
 			return api.TokenResult{}, err
 		}
 	}
@@ -330,7 +330,7 @@ func (o *Service) Token(ctx context.Context, requester string, request api.Token
 		return api.TokenResult{}, fmt.Errorf("read the cluster's certificate authority: %w", err)
 	}
 	secret := identity.NewToken(authorities[0])
-	expires := time.Now().Add(request.Lifetime).UTC().Round(time.Second)
+	expires := o.now().Add(request.Lifetime).UTC().Round(time.Second)
 	token := &cluster.Token{
 		ID:       secret.ID,
 		Hash:     secret.Hash(),
