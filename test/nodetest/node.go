@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 )
@@ -220,7 +221,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 		}
 		current.process.Kill()
 		if !n.discardFiles.Load() {
-			saved = slices.Sorted(maps.Keys(n.usedDirs))
+			saved = n.writableDirs()
 			n.cluster.save(saved)
 		}
 		n.SystemDisk.Release()
@@ -229,6 +230,21 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 
 	logger := slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	return node.Run(ctx, local, "test", logger, tuning)
+}
+
+// writableDirs returns the directories in which the node may change files. They include the disks
+// that can be added while it runs.
+func (n *Node) writableDirs() []string {
+	dirs := maps.Clone(n.usedDirs)
+
+	mountDir := disklist.MountDir(n.Dir)
+	mounted, _ := os.ReadDir(mountDir) // most nodes have none
+	for _, entry := range mounted {
+		if entry.IsDir() {
+			dirs[filepath.Join(mountDir, entry.Name())] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(dirs))
 }
 
 // Terminate asks a node to stop, as SIGTERM does.
