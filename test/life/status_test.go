@@ -18,8 +18,10 @@ var checks = []action{
 }
 
 const (
-	// noticeTime is how long the status may take to notice a fault.
-	noticeTime = 6 * time.Second
+	// noticeTime is how long the status may take to notice a fault. The slowest is a broken link
+	// between two followers, which is idle: 2 s pass until a keepalive, 1.5 s until it is overdue,
+	// and 3 s until the silence is reported.
+	noticeTime = 7 * time.Second
 	// servedTimeout is how long a client waits for a volume that the status calls served, or that
 	// has just lost a node.
 	servedTimeout = 10 * time.Second
