@@ -14,13 +14,13 @@ func oldKeys(status *view, found func(finding)) {
 	const missed = " is shut out, because it has missed the replacement of the cluster's keys"
 	const caution = "Readmit it only if its disks have not been in the wrong hands"
 
-	if others := status.nodesIn(api.NodeNewKeys); len(others) > 0 {
-		readmit := holdfast("node", "readmit", status.Node).on(status.dataNodeAmong(others))
+	if len(status.nodesIn(api.NodeNewKeys)) > 0 {
+
 		found(finding{
 			Node:     status.Node,
 			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
-			Remedy:   join(run("Run ", readmit).when(api.IfTrusted), prose(" on another data node")),
+			Remedy:   readmitSelf(status),
 			Detail:   caution,
 		})
 	}
@@ -33,6 +33,23 @@ func oldKeys(status *view, found func(finding)) {
 			Detail: caution,
 		})
 	}
+}
+
+// readmitSelf returns the remedy for a queried node that has old keys. Only a data node can readmit
+// it, and the node that has refused its certificate may be a witness.
+func readmitSelf(status *view) remedy {
+	readmit := holdfast("node", "readmit", status.Node)
+	if running := status.dataNodeAmong(status.nodesIn(api.NodeNewKeys)); running != "" {
+		return join(run("Run ", readmit.on(running)).when(api.IfTrusted), prose(" on another data node"))
+	}
+
+	silent := status.nodesIn(api.NodeSilent)
+	return join(
+		start("Start another data node", silent...),
+		checkNetwork(" or check the network", status.Node),
+		run(", and run ", readmit.on(status.dataNodeAmong(silent))).when(api.IfTrusted),
+		prose(" there"),
+	)
 }
 
 // dataNodeAmong returns the first of the named nodes that is a data node, or "".

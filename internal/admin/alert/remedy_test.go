@@ -128,6 +128,10 @@ func TestSteps(t *testing.T) {
 	silent := func(s *api.Status) { silence(s, "c") }
 	connected := func(s *api.Status) { s.Nodes[2].Connected = true }
 	waiting := func(s *api.Status) { s.Volumes[0].WaitingFor = 3 * time.Second }
+	witnessWithNewKeys := func(s *api.Status) {
+		s.Nodes[1].Role = api.RoleWitness
+		s.Nodes[1].State = api.NodeNewKeys
+	}
 	const awkwardPath = "/it's `holdfast recover`"
 
 	for name, tt := range map[string]struct {
@@ -143,6 +147,16 @@ func TestSteps(t *testing.T) {
 		"a slow node": {situation{silent, connected}, "node-silent", []api.Step{
 			{Action: api.ActionCheckLoad, Nodes: []string{"c"}},
 			{Action: api.ActionCheckNetwork, Nodes: []string{"c"}},
+		}},
+		"old keys, while only a witness responds": {situation{silent, witnessWithNewKeys}, "old-keys", []api.Step{
+			{Action: api.ActionStart, Nodes: []string{"c"}},
+			{Action: api.ActionCheckNetwork, Nodes: []string{"a"}},
+			{
+				Action:  api.ActionRun,
+				Command: []string{"holdfast", "node", "readmit", "a"},
+				Nodes:   []string{"c"},
+				If:      api.IfTrusted,
+			},
 		}},
 		"a starved leader": {situation{waiting, using(throttled, "a")}, "requests-wait", []api.Step{
 			{Action: api.ActionCheckLoad, Nodes: []string{"a"}},
