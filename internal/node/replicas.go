@@ -112,6 +112,7 @@ func (rs *replicas) reconcile(state *cluster.State, index uint64) error {
 		assigned = append(assigned, vol)
 	}
 
+	rs.forgetOpenErrors(assigned)
 	rs.reconcileMoves(state, assigned)
 	return rs.saveAndDrop(state, index)
 }
@@ -222,6 +223,20 @@ func (rs *replicas) recordOpenError(vol *cluster.Volume, err error) {
 	if previous == nil || previous.Error() != err.Error() {
 		rs.log.Error("failed to open this node's replica of a volume; retrying", "volume", vol.Spec.Name, "err", err)
 	}
+}
+
+// forgetOpenErrors forgets the errors of replicas that were never created, and are no longer
+// assigned to this node. Those of all other replicas end with drop.
+func (rs *replicas) forgetOpenErrors(assigned []*cluster.Volume) {
+	// The ledger may be waiting for its disk, so it is read before the lock is taken.
+	relevant := rs.ledger.List()
+	for _, vol := range assigned {
+		relevant = append(relevant, uint64(vol.ID))
+	}
+
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	maps.DeleteFunc(rs.openErrors, func(id uint32, _ error) bool { return !slices.Contains(relevant, uint64(id)) })
 }
 
 // ensureReplica starts this node's member of a volume, or passes it the new configuration if it is

@@ -111,6 +111,21 @@ func TestNoLogSpace(t *testing.T) {
 	})
 }
 
+// TestNoSpaceNoLongerNeeded takes a volume away from a node that could never create its copy.
+func TestNoSpaceNoLongerNeeded(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := filled(t, 30<<20)
+		nodeB := c.Nodes[1]
+		c.AwaitLogged(nodeB, "even an empty copy needs")
+
+		c.ChangeVolume(func(spec *config.VolumeSpec) { spec.Copies = 1 })
+		c.AwaitStatus(nodeB, func(s *api.Status) bool {
+			volume := s.Volume("v")
+			return volume != nil && len(volume.FaultTexts(api.FaultNoSpace)) == 0
+		})
+	})
+}
+
 // TestOutgrown fills a disk while a copy is being received. The node keeps what it has received,
 // and waits. The copy succeeds once the disk is enlarged.
 func TestOutgrown(t *testing.T) {
