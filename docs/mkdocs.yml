@@ -124,6 +124,7 @@ nav:
       - docs/reference/glossary.md
   - Releases:
       - CHANGELOG.md
+      - Known issues: KNOWN_ISSUES.md
       - docs/reference/releases.md
       - docs/reference/qualification.md
       - SECURITY.md
