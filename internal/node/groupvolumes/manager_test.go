@@ -73,6 +73,13 @@ func (s *site) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Res
 	return cluster.Result{}, nil
 }
 
+func (s *site) Confirm(context.Context) (cluster.Confirmed, error) {
+	if s.cutOff.Load() {
+		return cluster.Confirmed{}, errors.New("no answer")
+	}
+	return cluster.Confirmed{State: s.State()}, nil
+}
+
 // change publishes a copy of the state that f has changed.
 func (s *site) change(f func(state *cluster.State)) {
 	s.mu.Lock()
@@ -241,7 +248,8 @@ func TestBegunTwice(t *testing.T) {
 	s.change(func(state *cluster.State) { state.Volumes[0].Begun = false })
 	server := s.move(2, dir, "")
 	if begun := s.State().Volumes[0].Begun; server == nil || !begun {
-		t.Errorf("the volume has a server: %t, has begun: %t; want both", server != nil, begun)
+		_, err := s.nodes[2].Server(1)
+		t.Errorf("the volume has a server: %t (%v), has begun: %t; want both", server != nil, err, begun)
 	}
 }
 
