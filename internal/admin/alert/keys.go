@@ -15,7 +15,6 @@ func oldKeys(status *view, found func(finding)) {
 	const caution = "Readmit it only if its disks have not been in the wrong hands"
 
 	if len(status.nodesIn(api.NodeNewKeys)) > 0 {
-
 		found(finding{
 			Node:     status.Node,
 			Severity: certSeverity(status),
