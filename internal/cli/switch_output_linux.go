@@ -137,7 +137,10 @@ func mountsText(report *cutover.Report) string {
 			subjects = append(subjects, strconv.Quote(finding.Name))
 		}
 	}
-	if len(subjects) == 0 {
+	switch {
+	case hasStatus(report.Findings, api.FindingProblem):
+		return "The switch cannot begin until the problems above are resolved."
+	case len(subjects) == 0:
 		return "Clients stay mounted."
 	}
 

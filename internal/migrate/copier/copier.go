@@ -11,6 +11,7 @@
 package copier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,18 +81,24 @@ const (
 	pruning // only removes, which needs no space
 )
 
-// Run makes a pass. A volume must have only one at a time.
+// Run makes a pass. A volume must have only one at a time. If the pass continues one that was
+// interrupted, the result counts the work of both.
 func Run(ctx context.Context, cfg Config, request api.CopyRequest) (result api.CopyResult, err error) {
 	if request.DryRun {
 		return cfg.run(ctx, request, counting)
 	}
 
+	result, err = cfg.interruptedWork()
+	if err != nil {
+		return result, err
+	}
+
 	pruned := false
 	restarts := 0
 	for {
-		changedBefore := result.Changed
+		earlier := result
 		result, err = cfg.run(ctx, request, copying)
-		result.Changed += changedBefore
+		addWork(&result, &earlier)
 
 		if lostSession(err) && restarts < maxRestarts {
 			restarts++
@@ -107,11 +114,34 @@ func Run(ctx context.Context, cfg Config, request api.CopyRequest) (result api.C
 		// What the predecessor no longer has may be taking the space.
 		pruned = true
 		removed, pruneErr := cfg.run(ctx, request, pruning)
-		result.Changed += removed.Changed
+		addWork(&result, &removed)
 		if pruneErr != nil && !errors.Is(pruneErr, cause.NoSpace) {
 			return result, pruneErr
 		}
 	}
+}
+
+// interruptedWork returns what an interrupted pass has stored in the exports that it did not
+// finish.
+func (c Config) interruptedWork() (work api.CopyResult, err error) {
+	all, err := c.Volume.Datasets()
+	for _, info := range all {
+		if info.Transfer != nil && info.Transfer.ID == transferID {
+			work.Changed += info.Transfer.Files
+			work.ReadBytes += info.Transfer.Bytes
+			work.WrittenBytes += info.Transfer.Bytes
+		}
+	}
+	return work, err
+}
+
+// addWork adds the work of another attempt to the result of a pass.
+func addWork(result, attempt *api.CopyResult) {
+	result.Changed += attempt.Changed
+	result.ReadBytes += attempt.ReadBytes
+	result.WrittenBytes += attempt.WrittenBytes
+	result.Took += attempt.Took
+	result.Example = cmp.Or(result.Example, attempt.Example)
 }
 
 // lostSession reports whether err concerns the NFSv4 session rather than a file.

@@ -158,6 +158,26 @@ func TestRandomChanges(t *testing.T) {
 	}
 }
 
+// TestInterruptedPassIsCounted checks that a pass reports the work of the one that it continues.
+func TestInterruptedPassIsCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const files = 20
+		env := newWorld(t, "/srv")
+		for i := range files {
+			env.put(fmt.Sprint("/srv/", i), env.random(chunkBytes))
+		}
+
+		env.cutAfter(8)
+		if _, err := env.try(api.CopyRequest{}); !errors.Is(err, errCut) {
+			t.Fatalf("got %v, want an interruption", err)
+		}
+		env.onBatch = nil
+		if result := env.pass(); result.Changed < files || result.WrittenBytes != files*chunkBytes {
+			t.Errorf("got %+v, want %d files and %d bytes", result, files, files*chunkBytes)
+		}
+	})
+}
+
 // checkHandles switches, and checks that each old handle leads to its file, under the rules of the
 // innermost export.
 func (w *world) checkHandles() {
@@ -275,8 +295,10 @@ func TestHugeFileIsResumed(t *testing.T) {
 		}
 
 		env.onBatch = nil
-		if result := env.pass(); result.ReadBytes != 19*chunkBytes {
-			t.Fatalf("the resumed pass: got %+v, want %d bytes read", result, 19*chunkBytes)
+		earlier, err := Config{Volume: env.v}.interruptedWork()
+		must(t, err)
+		if result := env.pass(); result.ReadBytes != earlier.ReadBytes+19*chunkBytes {
+			t.Fatalf("the resumed pass: got %+v, want %d more bytes read", result, 19*chunkBytes)
 		}
 		env.same("/srv")
 	})

@@ -23,9 +23,6 @@ const (
 	// smallPassBytes.
 	maxCatchUps    = 3
 	smallPassBytes = 256 << 20
-	// verificationLifetime is how long a verification is trusted if the old server cannot be asked
-	// again, and its clients are held by the administrator's block, which the switch cannot see.
-	verificationLifetime = 10 * time.Minute
 )
 
 // purpose is why a pass is made, in the words of the progress line.
@@ -224,7 +221,7 @@ func (c *copies) recheck(ctx context.Context) error {
 		}
 
 		age := time.Since(time.Unix(0, volume.State.Stopped))
-		if !c.trustsVerification(age) {
+		if !c.trustsVerification() {
 			return fmt.Errorf("the copy was verified %v ago, and the old server cannot be asked again (%v). "+
 				"If no client has used it since, add --force. Otherwise start it, so that its changes are copied",
 				age.Round(time.Second), err)
@@ -239,7 +236,7 @@ func (c *copies) recheckRest(ctx context.Context) error {
 	for _, volume := range c.run.record.Volumes {
 		name := volume.Spec.Name
 		age := time.Since(time.Unix(0, volume.State.Stopped))
-		if c.isParked(name) && !c.trustsVerification(age) {
+		if c.isParked(name) && !c.trustsVerification() {
 			return fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
 				"Make sure that it is stopped, and add --force. If clients have written to it, the volume "+
 				"lacks those writes: copy them through a mount afterward, or try `holdfast switch undo` first",
@@ -249,18 +246,12 @@ func (c *copies) recheckRest(ctx context.Context) error {
 	return c.awaitAddresses(ctx)
 }
 
-// trustsVerification reports whether a copy counts as complete without another pass. age is the
-// time since the clients were held back for its verification.
-func (c *copies) trustsVerification(age time.Duration) bool {
+// trustsVerification reports whether a copy counts as complete without another pass.
+func (c *copies) trustsVerification() bool {
+	// However briefly the clients have got through, the old server may have acknowledged a write.
+	// The administrator's own block cannot be seen from here.
 	run := c.run
-	if run.options.Force {
-		return true
-	}
-	if run.record.usesGate() {
-		// However briefly the gate has been open, the old server may have acknowledged a write.
-		return run.env.Gate.Closed()
-	}
-	return age <= verificationLifetime
+	return run.options.Force || (run.record.usesGate() && run.env.Gate.Closed())
 }
 
 func (c *copies) describeCapture() string {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -438,6 +439,20 @@ func (s *search) addFaults(from state, command command, point int) {
 // advice then gets the clients a server.
 func (s *search) checkProgress(from state, command command, end result) {
 	stage := s.stage(&from.world)
+
+	// Only the administrator knows whether a block has held since the verification.
+	verified := stage == stageHeld || stage == stageStopped
+	staysParked := slices.ContainsFunc(from.volumes[:s.volumes], func(v modelVolume) bool { return !v.hasAddress })
+	mayAskOld := from.oldAnswers() && !from.volumes[0].hasAddress
+	if s.copy && !s.kernel && command == doSwitch && verified && staysParked && !mayAskOld {
+		if !strings.Contains(fmt.Sprint(end.err), "add --force") {
+			s.t.Fatalf("got the error %v, want a request for --force%s", end.err, end.history)
+		}
+		s.options.Force = true
+		end = s.run(end.state, doSwitch, nil)
+		s.options.Force = false
+	}
+
 	written := slices.ContainsFunc(from.volumes[:], func(v modelVolume) bool { return v.written })
 	unverifiable := s.reliesOnGate(&from.world) && !from.gateClosed && !from.oldAnswers()
 	mustFail := stage == stageUndoing || unverifiable

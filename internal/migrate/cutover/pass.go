@@ -3,10 +3,14 @@ package cutover
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
+	"net/netip"
 	"slices"
+	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/migrate/console"
 )
@@ -24,7 +28,13 @@ func (e *Env) Copy(
 	if err := e.parkForCopy(ctx, file, volume); err != nil {
 		return nil, err
 	}
-	return e.pass(ctx, volume, "copying", api.CopyRequest{Rate: rate})
+	began := time.Now()
+	result, err := e.pass(ctx, volume, "copying", api.CopyRequest{Rate: rate})
+	if err != nil {
+		return nil, err
+	}
+	result.Took = time.Since(began) // a leader knows only its own part
+	return result, nil
 }
 
 // parkForCopy is like park, but refuses to take the addresses from a volume.
@@ -85,7 +95,23 @@ func (e *Env) passOnce(
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: %w", volume.Name, err)
 	}
+	// Each node that has led during a pass has mounted the old server.
+	result.Mounts = slices.DeleteFunc(result.Mounts, e.isNode(ctx, &result))
 	return &result, nil
+}
+
+// isNode returns a function that reports whether an address is known to be that of a node.
+func (e *Env) isNode(ctx context.Context, pass *api.CopyResult) func(netip.Addr) bool {
+	nodes := []netip.Addr{pass.Source}
+	if len(pass.Mounts) > 0 {
+		status, _ := e.Cluster.BriefStatus(ctx, true /* local */) // a client too many does no harm
+		for _, node := range status.Nodes {
+			host, _, _ := net.SplitHostPort(node.Peer)
+			addrs, _ := platform.Lookup(ctx, host)
+			nodes = append(nodes, addrs...)
+		}
+	}
+	return func(addr netip.Addr) bool { return slices.Contains(nodes, addr.Unmap()) }
 }
 
 // pass is like passOnce, but starts again after a change of the leader.

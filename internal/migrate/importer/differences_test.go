@@ -86,6 +86,25 @@ order o inf: m:promote fs:start
 			has:   "php8.2-fpm.service",
 			files: map[string]string{"p.crm": "node a\nprimitive p systemd:php8.2-fpm"},
 		},
+		{name: "defaults of Pacemaker", files: map[string]string{
+			"p.crm": "node a\nprimitive p systemd:p op monitor interval=10s depth=0 op notify interval=0 depth=0 " +
+				"meta migration-threshold=INFINITY failure-timeout=0s multiple-active=stop_start\n" +
+				"property stonith-action=reboot stonith-timeout=1min start-failure-is-fatal=yes"}},
+		{name: "not a default of Pacemaker", asks: true, has: "stonith-action=off", files: map[string]string{
+			"p.crm": "node a\nprimitive p systemd:p\nproperty stonith-action=off"}},
+		{name: "a location with a set", has: "nodes: [a, b]", files: map[string]string{
+			"p.crm": "node a\nnode b\nnode c\nprimitive p systemd:p\nlocation l { p } -inf: c"}},
+		{name: "a location with a set in XML", has: "nodes: [a, b]", files: map[string]string{
+			"p.cib": `<cib><configuration><nodes><node id="1" uname="a"/><node id="2" uname="b"/>
+				<node id="3" uname="c"/></nodes><resources><primitive id="p" class="systemd" type="p"/></resources>
+				<constraints><rsc_location id="l"><resource_set id="s"><resource_ref id="p"/></resource_set>
+				<rule id="r" score="-INFINITY"><expression id="e" attribute="#uname" operation="eq" value="c"/></rule>
+				</rsc_location></constraints></configuration></cib>`}},
+		{name: "an option of TrueNAS", files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,zfs_snapdir)"}},
+		{name: "settings of Ganesha that decide nothing", lacks: "not have this feature", files: map[string]string{
+			"g.conf": `NFS_CORE_PARAM { Enable_RQUOTA = true; fsid_device = false; } NFS_KRB5 { Active_krb5 = false; }
+				NFSV4 { Only_Numeric_Owners = true; } CEPH { Ceph_Conf = /etc/ceph.conf; } RADOS_KV { pool = p; }
+				EXPORT { Export_Id=1; Path=/a; Pseudo=/a; Access_Type=RW; FSAL { Name=CEPH; } }`}},
 		{name: "a script of Heartbeat", asks: true, has: "is a script", files: map[string]string{
 			"haresources": "a killnfsd 10.0.0.9/24", "ha.cf": "node a b", "resource.d/killnfsd": "#!/bin/sh"}},
 	} {

@@ -245,6 +245,7 @@ func mergeExports(all []Export) []Export {
 		first.Held = first.Held || export.Held
 		first.NFS4Root = first.NFS4Root || export.NFS4Root
 		first.Async = first.Async || export.Async
+		first.CrossMount = first.CrossMount || export.CrossMount
 
 		if first.Refer != export.Refer {
 			first.Ask("%v exports this path with a different refer=, which was not imported. "+

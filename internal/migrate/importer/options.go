@@ -43,6 +43,8 @@ func (c *Client) SetOptions(export *Export, lists ...[]string) {
 			export.CrossMount = true
 			c.Omit(option, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted "+
 				"below its directory")
+		case option == "zfs_snapdir": // of TrueNAS
+			c.Omit(option, "snapshots appear in the directory .snapshot of each export; the old ones are not copied")
 		case name == "refer":
 			c.refer(export, value)
 		case option == "async":

@@ -34,8 +34,13 @@ func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup
 		case "nfsv4":
 			section.Use()
 			section.omit(ignoredServerSettings)
-		case "log", "mdcache", "cacheinode", "vfs", "xfs":
+		case "nfs_krb5":
+			// An export that accepts Kerberos asks for the keytab.
+			section.Omit("Kerberos is on for the exports that ask for it")
+		case "log", "mdcache", "cacheinode", "vfs", "xfs", "ceph", "gluster", "rgw", "rados_urls":
 			section.Omit("it configures Ganesha itself")
+		case "rados_kv":
+			section.Omit(reasonGrace)
 		}
 	}
 
@@ -94,23 +99,28 @@ var ignoredSettings = map[string]string{
 
 // ignoredServerSettings is like ignoredSettings, for the blocks NFS_CORE_PARAM and NFSv4.
 var ignoredServerSettings = map[string]string{
-	"grace_period":    reasonGrace,
-	"graceless":       reasonGrace,
-	"recoverybackend": reasonGrace,
-	"recoveryroot":    reasonGrace,
-	"clustered":       reasonGrace,
-	"lease_lifetime":  "clients learn the lease time from the server",
-	"nb_worker":       "it configures Ganesha itself",
-	"enable_nlm":      reasonPorts,
-	"mnt_port":        reasonPorts,
-	"nlm_port":        reasonPorts,
-	"delegations":     ignoredSettings["delegations"],
-	"minor_versions":  reasonVersions,
-	"rquota_port":     reasonPorts,
+	"grace_period":         reasonGrace,
+	"graceless":            reasonGrace,
+	"recoverybackend":      reasonGrace,
+	"recoveryroot":         reasonGrace,
+	"clustered":            reasonGrace,
+	"lease_lifetime":       "clients learn the lease time from the server",
+	"nb_worker":            "it configures Ganesha itself",
+	"enable_nlm":           reasonPorts,
+	"mnt_port":             reasonPorts,
+	"nlm_port":             reasonPorts,
+	"delegations":          ignoredSettings["delegations"],
+	"minor_versions":       reasonVersions,
+	"rquota_port":          reasonPorts,
+	"only_numeric_owners":  reasonOwners,
+	"allow_numeric_owners": reasonOwners,
+	"enable_rquota":        "Holdfast always answers queries about quotas",
+	"fsid_device":          "each volume has its own ID, which is the same on all nodes",
 }
 
 const (
 	reasonVersions = "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"
+	reasonOwners   = "owners are numbers, except for clients with Kerberos; see `owner_domain`"
 	reasonSizes    = "clients and nodes negotiate the sizes"
 	reasonCaches   = "the node that serves a volume always has current data"
 	reasonGrace    = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
@@ -148,7 +158,7 @@ func (r *reader) checkValues(section *block) {
 				setting.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be " +
 					"lost; compare `nfs4_getfacl -R` on both servers")
 			}
-		case "security_label", "enable_rquota", "enable_udp":
+		case "security_label", "enable_udp":
 			setting.Omit("Holdfast does not have this feature")
 			if setting.Bool(false) {
 				setting.Ask("Holdfast does not have this feature")

@@ -164,7 +164,7 @@ func (c *cib) crmStatement(cmd command) {
 			c.addToGroup(cmd.Position, id, head.Next())
 		}
 	case "location":
-		c.locations = append(c.locations, crmLocation(cmd, id, head))
+		c.locations = append(c.locations, crmLocations(cmd, id, head)...)
 	case "colocation", "collocation":
 		c.colocations = append(c.colocations, crmConstraint(cmd, head, false /* isOrder */))
 	case "order":
@@ -187,10 +187,18 @@ func crmPrimitive(cmd command, id string, head importer.Tokens, sections []secti
 	return result
 }
 
-// crmLocation reads "RESOURCE [OPTIONS]", followed by either "SCORE: NODE" or rules.
-func crmLocation(cmd command, id string, words importer.Tokens) location {
-	resource := words.Next()
-	result := location{Token: cmd.Token, id: id, resource: resource, attrs: words, role: words.Use("role")}
+// crmLocations reads "RESOURCE [OPTIONS]" or "{ RESOURCE... } [OPTIONS]", followed by either
+// "SCORE: NODE" or rules. It returns a location for each resource.
+func crmLocations(cmd command, id string, words importer.Tokens) (locations []location) {
+	resources := []string{words.Next()}
+	if resources[0] == "{" {
+		resources = nil
+		for word := words.Next(); word != "}" && word != ""; word = words.Next() {
+			resources = append(resources, word)
+		}
+	}
+
+	result := location{Token: cmd.Token, id: id, attrs: words, role: words.Use("role")}
 	words.TakeSettings() // skips the options, which are in attrs
 
 	result.score = takeLabel(&words)
@@ -200,7 +208,15 @@ func crmLocation(cmd command, id string, words importer.Tokens) location {
 	} else {
 		result.node = words.Next()
 	}
-	return result
+
+	if len(resources) == 0 {
+		cmd.Ask("this constraint names no resource")
+	}
+	for _, resource := range resources {
+		result.resource = resource
+		locations = append(locations, result)
+	}
+	return locations
 }
 
 // crmConstraint reads "[SCORE:] RESOURCE[:QUALIFIER]... [OPTIONS]". Parentheses enclose resources

@@ -100,6 +100,7 @@ var ignoredProperties = map[string]string{
 
 // translateCluster translates the cluster properties and the states of the nodes.
 func (t *translation) translateCluster() {
+	propertyDefaults.claim(t.properties)
 	t.properties.Omit(ignoredProperties)
 	for _, name := range []string{"stonith-enabled", "fencing-enabled"} { // renamed in 3.0.2
 		if fencing := t.properties.Find(name); !fencing.Bool(true) {
@@ -170,6 +171,7 @@ func (t *translation) translateFences() {
 			t.setup.Nodes = append(t.setup.Nodes, fence(device, name, plugs[name]))
 		}
 
+		fenceDefaults.claim(device.params)
 		device.params.Omit(ignoredFenceParams)
 		for _, op := range device.ops {
 			if op.name == "monitor" || op.name == "start" || op.name == "stop" {

@@ -16,6 +16,7 @@ const restartPolicy = "Holdfast restarts a failed resource up to twice in ten mi
 // checkMeta claims the meta-attributes that any resource can have, and asks about unsupported
 // values. An absent one is nil, for which Ask does nothing. addGroup applies those in effect.
 func checkMeta(meta importer.Tokens) {
+	meta = metaDefaults.claim(meta)
 	if role := meta.Find("target-role"); !oneOf(role.Use(), "started", "stopped", "master", "promoted") {
 		role.Ask("a group is either running or stopped")
 	}
@@ -54,7 +55,7 @@ func checkCloneMeta(meta importer.Tokens, onlyDRBD bool) {
 		}
 	}
 
-	claimIfValue(meta, "globally-unique", "false")
+	cloneDefaults.claim(meta)
 	if t := meta.Find("notify"); t.Bool(false) && !onlyDRBD {
 		t.Ask("Holdfast does not notify agents of changes on other nodes")
 	}
@@ -175,6 +176,7 @@ func (t *translation) applyOperations(resource *importer.Resource, ops []operati
 // omitOperation omits an operation together with its interval and timeout.
 func (t *translation) omitOperation(op operation, why string) {
 	op.Use()
+	operationDefaults.claim(op.attrs)
 	// Parsing the durations claims them, and asks about invalid ones.
 	useDuration(op.attrs.Find("interval"))
 	useDuration(op.attrs.Find("timeout"))
@@ -184,8 +186,7 @@ func (t *translation) omitOperation(op operation, why string) {
 // checkOperation claims the attributes of an operation that agree with what Holdfast does. The name
 // is empty for the defaults of all operations.
 func checkOperation(name string, attrs importer.Tokens) {
-	claimIfValue(attrs, "enabled", "true")
-	claimIfValue(attrs, "OCF_CHECK_LEVEL", "0")
+	operationDefaults.claim(attrs)
 	attrs.Omit(map[string]string{"record-pending": reasonInternal, "description": reasonComment})
 
 	if t := attrs.Find("role"); t != nil && oneOf(t.Value, "master", "slave", "promoted", "unpromoted", "started") {
@@ -223,10 +224,18 @@ var durationUnits = map[string]time.Duration{
 // useDuration claims a setting with a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It
 // returns 0 if the setting is absent or invalid.
 func useDuration(t *importer.Token) time.Duration {
-	text := strings.ToLower(t.Use())
+	duration, ok := parseDuration(t.Use())
+	if !ok {
+		t.Ask("expected a duration, such as 20s")
+	}
+	return duration
+}
+
+func parseDuration(text string) (_ time.Duration, ok bool) {
+	text = strings.ToLower(text)
 	if period, isISO := strings.CutPrefix(text, "pt"); isISO { // such as PT1M30S
 		if d, err := time.ParseDuration(period); err == nil && d >= 0 {
-			return d
+			return d, true
 		}
 	}
 
@@ -235,8 +244,7 @@ func useDuration(t *importer.Token) time.Duration {
 	const maxBits = 20 // so that even a number of hours fits in a Duration
 	n, err := strconv.ParseUint(number, 10, maxBits)
 	if err != nil || unit == 0 {
-		t.Ask("expected a duration, such as 20s")
-		return 0
+		return 0, false
 	}
-	return time.Duration(n) * unit
+	return time.Duration(n) * unit, true
 }

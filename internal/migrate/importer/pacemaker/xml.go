@@ -224,7 +224,20 @@ func (c *cib) constraint(elem *element) {
 		if l.usesRule {
 			l.nodeRules = xmlRules(elem)
 		}
-		c.locations = append(c.locations, l)
+		// A location with sets applies to each of their resources.
+		sets := elem.find("resource_set")
+		if len(sets) == 0 {
+			c.locations = append(c.locations, l)
+		}
+		for _, set := range sets {
+			claimIfValue(set.attrs, "sequential", "true", "false") // it has no effect in a location
+			for _, ref := range set.find("resource_ref") {
+				member := l
+				member.resource = ref.id
+				member.role = cmp.Or(set.attrs.Use("role"), l.role)
+				c.locations = append(c.locations, member)
+			}
+		}
 	case "rsc_colocation":
 		colocation := read("rsc", "rsc-role", "with-rsc", "with-rsc-role", "role")
 		colocation.score = elem.attrs.Use("score")
