@@ -22,7 +22,7 @@ overrides:
     depends:
       - systemd | systemd-standalone-sysusers
       - systemd | systemd-standalone-tmpfiles
-    recommends: [systemd]
+    recommends: [systemd, nftables]
     suggests: [nfs-common, resource-agents]
     scripts:
       postinstall: packaging/scripts/postinst
@@ -30,6 +30,7 @@ overrides:
       postremove: packaging/scripts/postrm
   rpm:
     depends: [systemd, coreutils, grep]
+    recommends: [nftables]
     suggests: [nfs-utils, resource-agents]
     scripts:
       postinstall: packaging/scriptlets/post
@@ -43,6 +44,7 @@ contents:
   - {src: holdfast, dst: /usr/bin/holdfast, file_info: {mode: 0755}}
   - {src: packaging/holdfast.service, dst: /usr/lib/systemd/system/holdfast.service, file_info: {mode: 0644}}
   - {src: packaging/holdfast-groups.service, dst: /usr/lib/systemd/system/holdfast-groups.service, file_info: {mode: 0644}}
+  - {src: packaging/holdfast-shutdown.service, dst: /usr/lib/systemd/system/holdfast-shutdown.service, file_info: {mode: 0644}}
   - {src: packaging/holdfast-drill@.service, dst: /usr/lib/systemd/system/holdfast-drill@.service, file_info: {mode: 0644}}
   - {src: packaging/holdfast-drill@.timer, dst: /usr/lib/systemd/system/holdfast-drill@.timer, file_info: {mode: 0644}}
   - {src: packaging/sysusers.d/holdfast.conf, dst: /usr/lib/sysusers.d/holdfast.conf, file_info: {mode: 0644}}

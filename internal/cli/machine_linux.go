@@ -38,7 +38,7 @@ func (m *machine) addCommands(root *cobra.Command) {
 	under("switch").AddCommand(newSwitchStatus(m.o), newSwitchRetire(m.o))
 	under("doctor").AddCommand(newReport(m))
 	under("volume").AddCommand(m.localOnly(newAdopt(m), newVolumeRelease(m))...)
-	under("node").AddCommand(m.localOnly(newForm(m), newRunGroups(m))...)
+	under("node").AddCommand(m.localOnly(newForm(m), newRunGroups(m), newAwaitUnmount(m))...)
 	under("node").AddCommand(newNodeDisk(m))
 	under("group").AddCommand(m.localOnly(newGroupFencePeer(m))...)
 }

@@ -35,6 +35,7 @@ type iface struct {
 	mac        net.HardwareAddr // nil if the interface has none
 	isCarrier  bool             // created to carry floating addresses, by this or another process
 	up         bool             // administratively up, with a link
+	kind       string           // as for ip-link(8), such as "bridge"
 	networks   []netip.Prefix   // its addresses
 	deprecated []netip.Addr     // those of them that new connections should not have as their source
 	routes     []route          // on-link routes

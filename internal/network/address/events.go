@@ -169,6 +169,7 @@ func listInterfaces() ([]iface, error) {
 			mac:       linkMAC(link),
 			isCarrier: attrs.Group == carrierGroup,
 			up:        attrs.RawFlags&usable == usable,
+			kind:      link.Type(),
 		})
 	}
 

@@ -22,11 +22,12 @@ type Host struct {
 	nodeMACs nodeMACSet
 	sweeper  sweeper
 	orphans  orphans
+	guests   guestWatch
 
-	mu        sync.Mutex
-	carriers  map[time.Duration]carrier // by device.lifetime; created on first use
-	noCarrier bool                      // set if creating a carrier failed
-	sentries  map[int]*sentry           // by interface index
+	mu              sync.Mutex
+	carriers        map[time.Duration]carrier // by device.lifetime; created on first use
+	carrierFailedAt time.Time                 // when creating a carrier last failed, or zero
+	sentries        map[int]*sentry           // by interface index
 }
 
 // NewHost creates a Host, which stays idle until it is first used. Background errors are written to
@@ -39,7 +40,7 @@ func NewHost(p platform.Platform, log *slog.Logger) *Host {
 }
 
 func newHost(n network, log *slog.Logger) *Host {
-	return &Host{
+	host := &Host{
 		net:      n,
 		log:      log,
 		monitor:  newMonitor(n, log),
@@ -48,10 +49,13 @@ func newHost(n network, log *slog.Logger) *Host {
 		sweeper:  sweeper{net: n, log: log},
 		orphans:  orphans{net: n, log: log},
 	}
+	host.guests.host = host
+	return host
 }
 
 // Close shuts down the Host. No Manager may use it afterward.
 func (h *Host) Close() error {
+	h.guests.close()
 	h.orphans.close()
 	h.sweeper.work.Wait()
 
@@ -107,6 +111,9 @@ type carrier struct {
 	file io.Closer
 }
 
+// carrierRetry is how long after a failure no carrier is tried. The module tun may be loaded later.
+const carrierRetry = time.Minute
+
 // openCarrier returns the carrier for this process's addresses with the given lifetime, creating it
 // if necessary; source.go says why lifetimes must not be mixed. It returns false if a carrier
 // cannot be created.
@@ -117,17 +124,20 @@ func (h *Host) openCarrier(lifetime time.Duration) (device, bool) {
 	if existing, ok := h.carriers[lifetime]; ok {
 		return existing.device, true
 	}
-	if h.noCarrier {
+	if failed := h.carrierFailedAt; !failed.IsZero() && time.Since(failed) < carrierRetry {
 		return device{}, false
 	}
 
 	dev, file, err := h.net.carrier()
 	if err != nil {
-		h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer",
-			"err", err)
-		h.noCarrier = true
+		if h.carrierFailedAt.IsZero() {
+			h.log.Warn("addresses will outlive a killed process until their lifetime expires, "+
+				"so clients will wait longer", "err", err)
+		}
+		h.carrierFailedAt = time.Now()
 		return device{}, false
 	}
+	h.carrierFailedAt = time.Time{}
 	dev.lifetime = lifetime
 	h.carriers[lifetime] = carrier{device: dev, file: file}
 	return dev, true
@@ -142,7 +152,7 @@ func (h *Host) currentCarrier(lifetime time.Duration) (device, bool) {
 	if existing, ok := h.carriers[lifetime]; ok {
 		return existing.device, true
 	}
-	return device{isCarrier: true, lifetime: lifetime}, !h.noCarrier
+	return device{isCarrier: true, lifetime: lifetime}, h.carrierFailedAt.IsZero()
 }
 
 // forgetCarrier forgets a carrier that was deleted externally.

@@ -50,6 +50,12 @@ type network interface {
 	answersForAll(dev device) bool
 	// abortStranded aborts this machine's own connections to addresses that it no longer has.
 	abortStranded(left []netip.Addr) error
+	// translateGuests makes the address translation of this machine's guests apply to the given
+	// addresses even while they are local; see guests.go. Without any address, it ends that.
+	translateGuests(faced []facedAddress) error
+	// guestAddresses returns the neighbors on a bridge that are behind a virtual port of it. The
+	// ports behind which isNode finds a MAC address lead to other machines.
+	guestAddresses(bridge int, isNode func(macAddr) bool) ([]netip.Addr, error)
 	// Close closes the cached sockets.
 	Close() error
 	// tickle sends IP packets from the server's address to clients, as Tickle does.
@@ -63,6 +69,7 @@ type kernel struct {
 	routing      *netlink.Handle // socket for the requests that each address makes every second
 
 	localRoutes routeExpiry
+	translated  []facedAddress // the addresses of the last translateGuests
 }
 
 func (k *kernel) Close() error {

@@ -2,6 +2,7 @@ package address
 
 import (
 	"fmt"
+	"net"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -28,4 +29,40 @@ func ReuseAddr(network, _ string, conn syscall.RawConn) error {
 		return controlErr
 	}
 	return err
+}
+
+// A client that has had its request acknowledged only waits for the reply, and sends nothing to
+// which the next holder of the address could answer with a reset. That holder tickles the
+// connections that it knows of. A new connection is not among them yet, and the short ones of
+// mounts and Kerberos handshakes never are. Their clients would wait for 25 seconds or more.
+
+// ProtectNewConns keeps the new connections of a listener on a floating address from being left in
+// that state, in two ways. They acknowledge a request only with its reply, or after 40 ms, so their
+// clients retransmit if the machine dies. And they can still send a reset when the address has gone
+// (IP_TRANSPARENT), as it has when a killed process's sockets are closed. Both are best efforts.
+func ProtectNewConns(listener net.Listener) {
+	setOption(listener, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0)
+	setOption(listener, unix.SOL_IP, unix.IP_TRANSPARENT, 1)
+}
+
+// ExpectTickle ends the second protection of ProtectNewConns, for a connection whose client will be
+// tickled. A tickle comes when the address is served again. A reset comes earlier, so the client's
+// first attempt to reconnect would be lost, and the second follows only after a second.
+func ExpectTickle(conn net.Conn) {
+	if wrapper, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		ExpectTickle(wrapper.NetConn())
+		return
+	}
+	setOption(conn, unix.SOL_IP, unix.IP_TRANSPARENT, 0)
+}
+
+// setOption sets an option of a socket, if it is one and the process has the right to.
+func setOption(socket any, level, option, value int) {
+	kernelSocket, ok := socket.(syscall.Conn)
+	if !ok {
+		return
+	}
+	if raw, err := kernelSocket.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), level, option, value) })
+	}
 }

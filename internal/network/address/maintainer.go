@@ -233,8 +233,8 @@ func (k *maintainer) renew(ctx context.Context) {
 		return
 	}
 
-	onWrongCarrier := place.carrier.isCarrier && place.carrier.lifetime != k.manager.nominalLifetime()
-	if onWrongCarrier {
+	// The placement also depends on settings of the kernel, which change without an event.
+	if k.needsRetake() {
 		k.retake(ctx)
 		return
 	}
@@ -305,12 +305,15 @@ func (k *maintainer) take(ctx context.Context) error {
 	}
 
 	former, wasUp := k.hold.recordState(place, nil)
-	moved := wasUp && !former.same(place)
+	moved := wasUp && !former.sameAddress(place)
 	if moved {
 		if err := k.manager.removeAddress(former); err != nil {
 			k.manager.cfg.Logger.Debug("cannot remove the address from its previous interface",
 				"device", former.carrier.name, "err", err)
 		}
+	}
+	if routeIsLeft := wasUp && !moved && former.needsRoute() && !place.needsRoute(); routeIsLeft {
+		_ = k.manager.host.net.unroute(former.carrier, former.network) // it also goes with the address
 	}
 	k.manager.lastIfIndex.Store(int64(place.facing.index))
 	k.renewTimer.Reset(k.manager.cfg.Lifetime / renewalsPerLifetime)

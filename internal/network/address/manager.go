@@ -121,7 +121,9 @@ func New(cfg Config) (*Manager, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 
-	return &Manager{cfg: cfg, host: cfg.Host, probeWait: probeWait}, nil
+	manager := &Manager{cfg: cfg, host: cfg.Host, probeWait: probeWait}
+	cfg.Host.guests.add(manager)
+	return manager, nil
 }
 
 // Address returns the floating address.
@@ -289,6 +291,7 @@ func (m *Manager) Release() error {
 
 // Close releases the address and the Manager's resources. The Manager must not be used afterward.
 func (m *Manager) Close() error {
+	m.host.guests.remove(m)
 	err := m.Release()
 
 	m.mu.Lock()

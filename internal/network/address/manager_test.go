@@ -473,3 +473,7 @@ func TestManyClientsAreTickledLessOften(t *testing.T) {
 		}
 	})
 }
+
+func (*fakeNetwork) translateGuests([]facedAddress) error { return nil }
+
+func (*fakeNetwork) guestAddresses(int, func(macAddr) bool) ([]netip.Addr, error) { return nil, nil }

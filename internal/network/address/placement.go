@@ -26,9 +26,12 @@ func (p placement) needsRoute() bool { return p.network.IsValid() }
 // The names and the link states of the devices are ignored.
 func (p placement) same(other placement) bool {
 	sameFacing := p.facing.index == other.facing.index && string(p.facing.mac) == string(other.facing.mac)
-	sameDevices := sameFacing && p.carrier.index == other.carrier.index
-	sameSettings := p.prefix == other.prefix && p.network == other.network && p.kernelSilent == other.kernelSilent
-	return sameDevices && sameSettings
+	return sameFacing && p.sameAddress(other) && p.network == other.network && p.kernelSilent == other.kernelSilent
+}
+
+// sameAddress reports whether removing the address of one placement would remove that of the other.
+func (p placement) sameAddress(other placement) bool {
+	return p.carrier.index == other.carrier.index && p.prefix == other.prefix
 }
 
 // needsGuard reports whether the address needs a guard, which stops the kernel from sending packets

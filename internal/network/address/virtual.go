@@ -50,12 +50,13 @@ func (v virtual) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 // remove removes the address by giving it a lifetime of zero; see Virtual.AddAddress.
 func (v virtual) remove(dev device, p netip.Prefix) error { return v.add(dev, p, 0 /* lifetime */) }
 
-func (virtual) subscribe() (events, error)          { return make(noEvents), nil }
-func (virtual) carrier() (device, io.Closer, error) { return device{}, nil, nil }
-func (virtual) answersForAll(device) bool           { return true }
-func (virtual) unguard(netip.Addr) error            { return nil }
-func (virtual) abortStranded([]netip.Addr) error    { return nil }
-func (virtual) Close() error                        { return nil }
+func (virtual) subscribe() (events, error)           { return make(noEvents), nil }
+func (virtual) carrier() (device, io.Closer, error)  { return device{}, nil, nil }
+func (virtual) answersForAll(device) bool            { return true }
+func (virtual) unguard(netip.Addr) error             { return nil }
+func (virtual) abortStranded([]netip.Addr) error     { return nil }
+func (virtual) translateGuests([]facedAddress) error { return nil }
+func (virtual) Close() error                         { return nil }
 
 // noEvents is a stream of events that blocks until it is closed.
 type noEvents chan struct{}

@@ -312,6 +312,7 @@ func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	if err != nil {
 		return err
 	}
+	address.ProtectNewConns(listener)
 	conn, err := ListenUDP(ctx, addr)
 	if err != nil {
 		return errors.Join(err, listener.Close())

@@ -1,0 +1,137 @@
+package shutdown
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+var server = netip.MustParseAddrPort("10.0.0.50:2049")
+
+// site is three machines with a node and a mount each.
+type site struct {
+	mu       sync.Mutex
+	machines [3]machine
+}
+
+type machine struct {
+	site                           *site
+	shuttingDown, unmounted, isOff bool
+	aborted                        bool
+}
+
+func (s *site) hasMajority() bool {
+	running := 0
+	for i := range s.machines {
+		if !s.machines[i].isOff {
+			running++
+		}
+	}
+	return running >= 2
+}
+
+func (m *machine) locked(f func()) {
+	m.site.mu.Lock()
+	defer m.site.mu.Unlock()
+	f()
+}
+
+func (m *machine) Announce(context.Context) (view View, _ error) {
+	view = View{Nodes: 3, Servers: []netip.AddrPort{server}}
+	m.locked(func() {
+		m.shuttingDown = true
+		for i := range m.site.machines {
+			if other := &m.site.machines[i]; other != m && !other.isOff {
+				view.Others = append(view.Others,
+					Machine{Node: "other", ShuttingDown: other.shuttingDown, Mounts: !other.unmounted})
+			}
+		}
+	})
+	return view, nil
+}
+
+func (m *machine) MountTable() (table string) {
+	m.locked(func() {
+		if !m.unmounted {
+			table = "10.0.0.50:/data /mnt/data nfs4 rw,vers=4.2,addr=10.0.0.50 0 0\n"
+		}
+	})
+	return table
+}
+
+func (m *machine) Reaches(context.Context, netip.AddrPort) (served bool) {
+	m.locked(func() { served = m.site.hasMajority() })
+	return served
+}
+
+func (m *machine) Abort(Mount) { m.locked(func() { m.aborted = true }) }
+
+// unmount takes some time to stop the programs, and then needs the volume or an abort.
+func (m *machine) unmount(takes time.Duration) {
+	time.Sleep(takes)
+	for done := false; !done; time.Sleep(100 * time.Millisecond) {
+		m.locked(func() {
+			m.unmounted = m.aborted || m.site.hasMajority()
+			done = m.unmounted
+		})
+	}
+}
+
+func TestAwait(t *testing.T) {
+	const s = time.Second
+	for _, tt := range []struct {
+		name          string
+		begins, takes []time.Duration // for each machine that shuts down
+		offBy         time.Duration
+		lastLosesData bool
+	}{
+		{"a reboot", []time.Duration{0}, []time.Duration{2 * s}, 3 * s, false},
+		{"all at once", []time.Duration{0, 0, 0}, []time.Duration{0, s, 200 * s}, 202 * s, false},
+		{"one after the other", []time.Duration{0, 50 * s, 100 * s}, []time.Duration{s, s, 90 * s}, 192 * s, false},
+		{"two, and then the third", []time.Duration{0, 0, 20 * s}, []time.Duration{s, s, 90 * s}, 112 * s, false},
+		{"the last one much later", []time.Duration{0, 0, 300 * s}, []time.Duration{s, s, s}, 306 * s, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				all := new(site)
+				var running sync.WaitGroup
+				for i := range tt.begins {
+					m := &all.machines[i]
+					m.site = all
+					running.Go(func() {
+						time.Sleep(tt.begins[i])
+						running.Go(func() { m.unmount(tt.takes[i]) })
+						Await(t.Context(), m, slog.New(slog.DiscardHandler))
+						m.locked(func() { m.isOff = true })
+					})
+				}
+				running.Wait()
+
+				if took := time.Since(began); took > tt.offBy {
+					t.Errorf("the machines were off after %v, want at most %v", took, tt.offBy)
+				}
+				aborted := []bool{all.machines[0].aborted, all.machines[1].aborted, all.machines[2].aborted}
+				if want := []bool{false, false, tt.lastLosesData}; !slices.Equal(aborted, want) {
+					t.Errorf("the aborted mounts are %v, want %v", aborted, want)
+				}
+			})
+		})
+	}
+}
+
+func TestMountsOf(t *testing.T) {
+	const table = `/dev/vda / ext4 rw 0 0
+nas:/x /mnt/other nfs rw,addr=10.0.0.5 0 0
+files:/data /mnt/my\040data nfs4 rw,clientaddr=10.0.0.11,addr=10.0.0.50 0 0
+`
+	got := MountsOf(table, []netip.AddrPort{server})
+	if want := []Mount{{Point: "/mnt/my data", Server: server}}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
