@@ -264,6 +264,7 @@ func (c *Cluster) AwaitExit(member *Node) error {
 	}
 
 	member.run = nil
+	member.Resources.setQuota(0)
 	member.client.Close()
 	return current.err
 }

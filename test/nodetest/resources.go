@@ -9,8 +9,10 @@ import (
 // Resources is what a node's kernel says about memory, CPU and pressure. By default, it describes
 // an idle machine with 16 GiB. It is safe for concurrent use.
 type Resources struct {
-	mu   sync.Mutex
-	edit func(*resources.Sample)
+	mu      sync.Mutex
+	edit    func(*resources.Sample)
+	quota   float64 // in CPUs, or 0
+	periods uint64  // in which the quota was used up
 }
 
 // Set makes edit change each of the node's samples, so that it can derive counters from the time.
@@ -26,8 +28,18 @@ func (r *Resources) sample() resources.Sample {
 	defer r.mu.Unlock()
 
 	sample := resources.Sample{Memory: resources.Memory{Machine: 16 << 30}}
+	if r.quota > 0 {
+		r.periods++
+		sample.CPU = resources.CPU{Quota: r.quota, Periods: r.periods, ThrottledPeriods: r.periods}
+	}
 	if r.edit != nil {
 		r.edit(&sample)
 	}
 	return sample
+}
+
+func (r *Resources) setQuota(quota float64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.quota = quota
 }

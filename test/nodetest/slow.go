@@ -18,8 +18,12 @@ func (n *Node) paused() bool { return n.run.process != nil && n.run.process.Paus
 
 // LimitCPU gives a running node a share of one core until it ends, or lifts the limit if share is
 // 0. Only its use of the network costs time; see platformtest.Process.LimitCPU. While the node is
-// throttled, it is as if paused. LimitCPU requires virtual time.
-func (n *Node) LimitCPU(share float64) { n.run.process.LimitCPU(share) }
+// throttled, it is as if paused. The node sees the limit as a quota that it always uses up.
+// LimitCPU requires virtual time.
+func (n *Node) LimitCPU(share float64) {
+	n.run.process.LimitCPU(share)
+	n.Resources.setQuota(share)
+}
 
 // Speed is how fast a disk makes data durable. The zero value takes no time.
 type Speed struct {

@@ -71,6 +71,37 @@ type CPU struct {
 	Process time.Duration
 }
 
+// CPUShare says how much CPU a process has lately had and could have, in CPUs. The zero value means
+// that this is unknown.
+type CPUShare struct {
+	// Used is what the process has used.
+	Used float64
+	// Limit is its quota, or the number of processors. Available is the part of that which other
+	// processes have left to it.
+	Limit, Available float64
+	// Throttled means that the quota has stopped the process.
+	Throttled bool
+}
+
+// ShareBetween returns the share of a process between two samples that are elapsed apart.
+func ShareBetween(before, after *CPU, elapsed time.Duration, processors int) CPUShare {
+	share := CPUShare{
+		Used:      max(after.Process-before.Process, 0).Seconds() / elapsed.Seconds(),
+		Limit:     float64(processors),
+		Throttled: after.ThrottledPeriods > before.ThrottledPeriods,
+	}
+	if after.Quota > 0 {
+		share.Limit = min(share.Limit, after.Quota)
+	}
+
+	share.Available = share.Limit
+	if measured := after.Total > before.Total; measured {
+		idle := max(after.Idle-before.Idle, 0).Seconds() / elapsed.Seconds()
+		share.Available = min(share.Limit, share.Used+idle)
+	}
+	return share
+}
+
 // Pressure is the kernel's pressure stall information: that of the process's cgroup with version 2,
 // and otherwise that of the machine.
 type Pressure struct {

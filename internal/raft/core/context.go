@@ -63,9 +63,24 @@ func decodeHeartbeat(b []byte) (heartbeat, bool) {
 // decodeDuration converts the nanoseconds that another member has sent.
 func decodeDuration(ns uint64) time.Duration { return time.Duration(min(ns, maxAge)) }
 
+// depositionCountMask selects the lowest bits of a deposition's delay, which hold its count.
+// Release 1.1 takes them for nanoseconds, and its own make no difference but to the timing.
+const depositionCountMask = 7
+
+// encodeDeposition combines the delay for which a leader was deposed with the number of leaders
+// that were deposed in a row, which must not exceed depositionCountMask.
+func encodeDeposition(delay time.Duration, count int) uint64 {
+	return uint64(delay)&^depositionCountMask | uint64(count)
+}
+
+// decodeDeposition is the inverse of encodeDeposition.
+func decodeDeposition(encoded uint64) (delay time.Duration, count int) {
+	return decodeDuration(encoded &^ depositionCountMask), int(encoded & depositionCountMask)
+}
+
 // echo is the context of a MsgHeartbeatResp. Two more values travel in fields of the message that
 // neither Raft nor release 1.0 uses: Index is the length of the promise, and LogTerm the delay for
-// which the sender was deposed (see lease.deposition). Both are in nanoseconds.
+// which the sender was deposed (see encodeDeposition). Both are in nanoseconds.
 type echo struct {
 	beatSentAt int64 // the heartbeat's clock value, or 0 if the sender made no promise
 	peerReport

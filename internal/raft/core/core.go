@@ -378,6 +378,9 @@ func (c *Core) noticeStall() {
 		return
 	}
 
+	if c.pacing.isEvidence(time.Duration(stalled)) {
+		c.pacing.stalledAt = c.now
+	}
 	c.election.postpone()
 	c.disk.discount(stalled)
 	c.flowControl.discount(c.now, stalled+tick)

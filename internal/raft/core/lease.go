@@ -59,6 +59,8 @@ type lease struct {
 	// awaitedSince is when the leader sent the heartbeat whose answers it is timing, or 0.
 	awaitedSince int64
 	deposition   deposition
+	// depositions counts the live leaders that were recently deposed, as far as this member knows.
+	depositions depositionStreak
 	// memberDiedAt is when a member's process was last found dead, or a member returned blank.
 	memberDiedAt int64
 	// firstOwnIndex is the index of the first entry of the leader's term.
@@ -83,14 +85,54 @@ type deposition struct {
 	// reportUntil, so that one lost message does not lose the evidence.
 	delay       time.Duration
 	reportUntil int64
+	// count is the position of this deposition in its streak.
+	count int
 }
 
-// report returns the delay to tell the leader, or 0.
-func (d *deposition) report(now int64) time.Duration {
+// report returns what to tell the leader (see encodeDeposition), or 0.
+func (d *deposition) report(now int64) uint64 {
 	if now >= d.reportUntil {
 		return 0
 	}
-	return d.delay
+	return encodeDeposition(d.delay, d.count)
+}
+
+// depositionStreak counts depositions that are at most maxHold apart. Each deposed leader passes
+// the count on to its successor.
+type depositionStreak struct {
+	count  int
+	lastAt int64
+}
+
+const (
+	// tooManyDepositions is the length of a streak that lengthens the timing. A person who tries
+	// out failover causes the first ones, and their delays may be those of a pulled cable, which
+	// says nothing about the speed of the machines.
+	tooManyDepositions = 4
+	// stalledDepositions is what a deposition counts for if the leader has missed its own ticks.
+	stalledDepositions = 2
+)
+
+// countAt returns the length of the streak, or 0 if it has ended.
+func (s *depositionStreak) countAt(now int64) int {
+	if now-s.lastAt > maxHold {
+		return 0
+	}
+	return s.count
+}
+
+// noteDeposition records that a leader, which was out of contact for delay, was the last of count
+// that were deposed in a row.
+func (l *lease) noteDeposition(delay time.Duration, count int) {
+	if !l.pacing.isEvidence(delay) {
+		return
+	}
+
+	count = max(count, l.depositions.countAt(l.now))
+	l.depositions = depositionStreak{count: count, lastAt: l.now}
+	if count >= tooManyDepositions {
+		l.pacing.allowFor(l.now, delay)
+	}
 }
 
 // startTerm forgets the lease of an earlier term.
@@ -122,8 +164,13 @@ func (l *lease) backInContact() {
 
 	// The next heartbeat was not due before a tick had passed.
 	delay := l.delaySince(l.deposition.confirmedAt + int64(l.pacing.floor.Tick))
-	l.pacing.observe(l.now, delay)
-	l.deposition = deposition{delay: delay, reportUntil: l.now + l.pacing.electionTimeout()}
+	weight := 1
+	if l.pacing.stalledAt > l.deposition.confirmedAt {
+		weight = stalledDepositions
+	}
+	count := min(l.depositions.countAt(l.now)+weight, tooManyDepositions)
+	l.noteDeposition(delay, count)
+	l.deposition = deposition{delay: delay, count: count, reportUntil: l.now + l.pacing.electionTimeout()}
 }
 
 // delaySince returns the time since start, or 0 if a member has died meanwhile. A wait for a
@@ -173,7 +220,7 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 		// If a round trip outlasts the election timeout, every leader steps down before its first
 		// answer. That answer is then the only evidence that the timing is too short.
 		if l.confirmedAt == 0 && echo.beatSentAt != 0 && !durable.IsWitness(msg.From) {
-			l.pacing.observe(l.now, l.delaySince(echo.beatSentAt))
+			l.pacing.allowFor(l.now, l.delaySince(echo.beatSentAt))
 		}
 		return
 	}
@@ -205,7 +252,7 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 
 	// A witness never leads, so it cannot have been deposed.
 	if !durable.IsWitness(msg.From) {
-		l.pacing.observe(l.now, decodeDuration(msg.LogTerm))
+		l.noteDeposition(decodeDeposition(msg.LogTerm))
 	}
 
 	// Raft sends no snapshot to a member whose log is intact, even if its state is invalid.

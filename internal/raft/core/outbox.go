@@ -72,7 +72,7 @@ func (o *outbox) annotate(msg *raftpb.Message) {
 		beat, _ := decodeHeartbeat(msg.Context)
 		msg.Context = o.echoContext(beat)
 		msg.Index = uint64(o.lease.grantFor(beat))
-		msg.LogTerm = uint64(o.lease.deposition.report(o.now))
+		msg.LogTerm = o.lease.deposition.report(o.now)
 		if snapshot := o.install.unfinished; snapshot != nil {
 			// The leader may not know that this entry is committed; see Core.learnUnfinished.
 			msg.Commit = snapshot.Index

@@ -8,21 +8,24 @@ import (
 // only how long a member waits, and what a leader asks for. Safety rests on promises alone.
 //
 // The timing has levels. Level 0 is the floor, and each further level doubles the lease, the
-// heartbeat interval and the election timeout, up to Timing.MaxLease. A delay raises the level at
-// once, to a lease of at least twice the delay. Each level expires by itself, so small delays do
-// not prolong the effect of a large one.
+// heartbeat interval and the election timeout, up to Timing.MaxLease. A delay calls for the level
+// whose lease is at least twice as long. But one event is not a pattern: on a calm cluster, a
+// needless failover costs less than the timeout that would have avoided it. A level is therefore
+// adopted only when a second, separate delay calls for it. Each level expires by itself, so small
+// delays do not prolong the effect of a large one.
 type pacing struct {
 	floor Timing
 	// timing is the timing in force. update derives it from the other fields.
 	timing Timing
 	// lastTick is the time of the last tick, or 0 if it is unknown when the next one is due.
 	lastTick int64
+	// stalledAt is when the process last ended a stall that was long enough to be evidence, or 0.
+	stalledAt int64
 
 	// neededUntil holds the time until which each level is needed.
 	neededUntil [maxLevels]int64
-	// troubleSince and lastDelayAt are the times of the first and the last delay of the present
-	// episode. Both are 0 before the first delay.
-	troubleSince, lastDelayAt int64
+	// calledForAt holds the end of the last delay that has called for each level, or 0.
+	calledForAt [maxLevels]int64
 
 	// asked is the lease that the leader has asked for, which this member follows until askedUntil.
 	asked      time.Duration
@@ -33,10 +36,13 @@ const (
 	// maxLevels suffices to get from a lease of 3 ms to one of 6 s.
 	maxLevels = 12
 
-	// A level is held for as long as the episode has lasted, within these bounds. One pause is thus
-	// forgotten quickly, but pauses that recur every half minute are not.
-	minHold = int64(10 * time.Second)
-	maxHold = int64(time.Minute)
+	// A level is held until holdIntervals of the delays that call for it have failed to come,
+	// within the bounds minHold and maxHold. A shortage is thus forgotten soon after its end,
+	// however long it was, but pauses that recur every half minute are not. Delays that are further
+	// apart than maxHold are unrelated.
+	holdIntervals = 4
+	minHold       = int64(10 * time.Second)
+	maxHold       = int64(time.Minute)
 	// stepDownAfter is how much longer each level is held than the one above it.
 	stepDownAfter = int64(5 * time.Second)
 )
@@ -46,6 +52,7 @@ const (
 func (p *pacing) setFloor(now int64, floor Timing) {
 	if floor.Lease != p.floor.Lease {
 		clear(p.neededUntil[:])
+		clear(p.calledForAt[:])
 	}
 	p.floor = floor
 	p.lastTick = 0 // the next tick may still come after the old interval
@@ -72,32 +79,65 @@ func (p *pacing) isEvidence(delay time.Duration) bool {
 	return delay > p.floor.Lease/2 && delay <= p.floor.MaxLease
 }
 
-// observe records that a member which was alive kept the group waiting for delay.
+// observe records that a member which was alive has just kept the group waiting for delay. The same
+// event may be observed several times, in different ways.
 func (p *pacing) observe(now int64, delay time.Duration) {
 	if !p.isEvidence(delay) {
 		return
 	}
 
-	if p.lastDelayAt == 0 || now-p.lastDelayAt > maxHold {
-		p.troubleSince = now
+	// Trouble that has been confirmed already may grow by one level without further proof.
+	calledFor := p.levelOf(2 * delay)
+	began := now - int64(delay)
+	present := p.neededLevel(now)
+	if isNew := p.calledForAt[1] <= began; isNew && present > 0 && calledFor > present {
+		p.require(now, p.leaseAt(present+1), minHold)
 	}
-	p.lastDelayAt = now
 
-	hold := min(max(now-p.troubleSince, minHold), maxHold)
-	p.require(now, 2*delay, hold)
+	for level := 1; level <= calledFor; level++ {
+		previous := p.calledForAt[level]
+		p.calledForAt[level] = now
+
+		separate := previous != 0 && previous <= began
+		if interval := now - previous; separate && interval <= maxHold {
+			hold := min(max(holdIntervals*interval, minHold), maxHold)
+			p.require(now, p.leaseAt(level), hold)
+		}
+	}
 }
 
-// require keeps the lease at least as long as lease for hold nanoseconds. After that, it shrinks by
-// one level at a time.
-func (p *pacing) require(now int64, lease time.Duration, hold int64) {
+// allowFor is like observe for a delay that needs no confirmation.
+func (p *pacing) allowFor(now int64, delay time.Duration) {
+	if p.isEvidence(delay) {
+		p.require(now, 2*delay, minHold)
+	}
+}
+
+// levelOf returns the lowest level whose lease is at least the given one, or else the longest.
+func (p *pacing) levelOf(lease time.Duration) int {
 	lease = min(lease, p.floor.longestLease())
 	level := 0
 	for level+1 < maxLevels && p.leaseAt(level) < lease {
 		level++
 	}
+	return level
+}
 
+// neededLevel returns the highest level that this member's own evidence needs at now.
+func (p *pacing) neededLevel(now int64) int {
+	// A level never expires before the one above it.
+	level := 0
+	for level+1 < maxLevels && now < p.neededUntil[level+1] {
+		level++
+	}
+	return level
+}
+
+// require keeps the lease at least as long as lease for hold nanoseconds. After that, it shrinks by
+// one level at a time.
+func (p *pacing) require(now int64, lease time.Duration, hold int64) {
 	until := now + hold
-	for ; level > 0; level-- {
+	for level := p.levelOf(lease); level > 0; level-- {
 		p.neededUntil[level] = max(p.neededUntil[level], until)
 		until += stepDownAfter
 	}
@@ -124,13 +164,7 @@ func (p *pacing) takeOver(now int64) {
 
 // update derives the timing that is in force at now.
 func (p *pacing) update(now int64) {
-	// A level never expires before the one above it.
-	level := 0
-	for level+1 < maxLevels && now < p.neededUntil[level+1] {
-		level++
-	}
-
-	lease := p.leaseAt(level)
+	lease := p.leaseAt(p.neededLevel(now))
 	if now < p.askedUntil {
 		lease = max(lease, min(p.asked, p.floor.longestLease()))
 	}

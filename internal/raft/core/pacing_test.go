@@ -47,6 +47,7 @@ func (s *sim) failOver() time.Duration {
 func TestPacing(t *testing.T) {
 	const ms = time.Millisecond
 	type delay struct{ at, length time.Duration }
+	twice := func(length time.Duration) []delay { return []delay{{-length, length}, {0, length}} }
 	recurring := []delay{{0, 500 * ms}, {30 * time.Second, 500 * ms}, {time.Minute, 500 * ms}}
 
 	for _, tt := range []struct {
@@ -54,17 +55,22 @@ func TestPacing(t *testing.T) {
 		delays   []delay
 		at, want time.Duration
 	}{
-		{"jitter is ignored", []delay{{0, 80 * ms}}, 0, 160 * ms},
-		{"a pause lengthens at once", []delay{{0, 500 * ms}}, 0, 1280 * ms},
-		{"the lease has a limit", []delay{{0, 2500 * ms}}, 0, 3000 * ms},
-		{"an outage is ignored", []delay{{0, time.Minute}}, 0, 160 * ms},
-		{"the lease shrinks in steps", []delay{{0, 500 * ms}}, 11 * time.Second, 640 * ms},
-		{"one pause is soon forgotten", []delay{{0, 500 * ms}}, 20 * time.Second, 160 * ms},
+		{"jitter is ignored", twice(80 * ms), 0, 160 * ms},
+		{"one pause is ignored", []delay{{0, 2000 * ms}}, 0, 160 * ms},
+		{"even if it is seen twice", []delay{{0, 2000 * ms}, {10 * ms, 2000 * ms}}, 10 * ms, 160 * ms},
+		{"and so are rare ones", []delay{{-time.Minute - ms, 500 * ms}, {0, 500 * ms}}, 0, 160 * ms},
+		{"a second pause lengthens", twice(500 * ms), 0, 1280 * ms},
+		{"the smaller one counts", []delay{{-3 * time.Second, 100 * ms}, {0, 2000 * ms}}, 0, 320 * ms},
+		{"trouble may grow", append(twice(100*ms), delay{3 * time.Second, 2000 * ms}), 3 * time.Second, 640 * ms},
+		{"the lease has a limit", twice(2500 * ms), 0, 3000 * ms},
+		{"an outage is ignored", twice(10 * time.Second), 0, 160 * ms},
+		{"the lease shrinks in steps", twice(500 * ms), 11 * time.Second, 640 * ms},
+		{"two pauses are soon forgotten", twice(500 * ms), 20 * time.Second, 160 * ms},
 		{"recurring pauses are remembered", recurring, 110 * time.Second, 1280 * ms},
 		{"recurring pauses are forgotten too", recurring, 130 * time.Second, 160 * ms},
 		{
 			"a small delay does not prolong a large one",
-			[]delay{{0, 500 * ms}, {9 * time.Second, 100 * ms}}, 16 * time.Second, 320 * ms,
+			append(twice(500*ms), delay{2 * time.Second, 100 * ms}), 16 * time.Second, 320 * ms,
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -122,8 +128,8 @@ func TestRecurringPauses(t *testing.T) {
 					tt.pause(group)
 					group.run(3 * time.Second)
 				}
-				if changes := group.stats.readies - before; changes > 2 {
-					t.Errorf("seed %d: %d changes of leader, want at most 2", seed, changes)
+				if changes := group.stats.readies - before; changes > tooManyDepositions {
+					t.Errorf("seed %d: %d changes of leader, want at most %d", seed, changes, tooManyDepositions)
 				}
 
 				group.run(90 * time.Second)
@@ -191,6 +197,44 @@ func TestOutageIsNoEvidence(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestHiccupIsNoEvidence pauses members or cuts them off once, for less than the longest lease.
+func TestHiccupIsNoEvidence(t *testing.T) {
+	pause := func(_ *sim, node *simNode, length time.Duration) { node.pause(length) }
+	cutOff := func(s *sim, node *simNode, length time.Duration) {
+		for _, other := range s.nodes {
+			s.cutLink(node.id, other.id)
+		}
+		s.after(int64(length), func() { clear(s.cut) })
+	}
+	victims := map[string]func(*simNode) bool{
+		"the leader":    func(n *simNode) bool { return n.core.isLeader() },
+		"the followers": func(n *simNode) bool { return !n.core.isLeader() },
+		"all":           func(*simNode) bool { return true },
+	}
+
+	for name, isVictim := range victims {
+		for kind, disturb := range []func(*sim, *simNode, time.Duration){pause, cutOff} {
+			for _, milliseconds := range []time.Duration{100, 180, 300, 700, 2000, 2900} {
+				length := milliseconds * time.Millisecond
+				group := newAdaptiveSim(t, uint64(milliseconds), 3)
+				for _, node := range group.nodes {
+					if isVictim(node) {
+						disturb(group, node, length)
+					}
+				}
+				group.run(length + 2*time.Second)
+
+				for _, node := range group.nodes {
+					if got := node.core.Timing(); got != group.floor {
+						t.Errorf("after fault %d of %s for %v, node %d has the lease %v, want %v",
+							kind, name, length, node.id, got.Lease, group.floor.Lease)
+					}
+				}
+			}
+		}
 	}
 }
 
@@ -270,11 +314,12 @@ func TestOwnStallIsNotDiskLatency(t *testing.T) {
 	}
 }
 
-// A leader that has been paused allows for the same of its followers, before they have granted a
-// longer lease.
+// A leader that has been paused repeatedly allows for the same of its followers, before they have
+// granted a longer lease.
 func TestLeaderWaitsForFollowersThatWakeLater(t *testing.T) {
 	group := newAdaptiveSim(t, 1, 3)
 	leader := group.leader()
+	leader.core.pacing.observe(leader.clock(), time.Second)
 	term := leader.core.Term()
 	for _, node := range group.nodes {
 		node.pause(1700 * time.Millisecond)
@@ -291,7 +336,7 @@ func TestLeaderWaitsForFollowersThatWakeLater(t *testing.T) {
 func TestDeposedLeaderDoesNotWaitOutALongLease(t *testing.T) {
 	group := newAdaptiveSim(t, 1, 3)
 	leader := group.leader()
-	leader.core.pacing.observe(leader.clock(), 2*time.Second)
+	leader.core.pacing.allowFor(leader.clock(), 2*time.Second)
 	group.run(time.Second)
 
 	leader.core.stepDown()

@@ -251,9 +251,22 @@ func (w *world) trouble() {
 	case kind == 6:
 		w.note(host, "stands still for", duration/3)
 		host.paused = w.now + duration/3
-		for _, member := range host.members {
-			member.Pause(duration / 3)
+		pause := func() {
+			for _, member := range host.members {
+				member.Pause(duration / 3)
+			}
 		}
+		pause()
+
+		// Only a second pause lengthens the leases.
+		again := (host.paused + time.Second).Truncate(time.Second)
+		w.later[again] = append(w.later[again], func() {
+			if w.awake(host) {
+				w.note(host, "stands still again")
+				host.paused = w.now + duration/3
+				pause()
+			}
+		})
 	case kind == 7:
 		w.leave(host)
 	default:
@@ -620,7 +633,7 @@ func TestPairSimulation(t *testing.T) {
 func TestPairMutationsAreFound(t *testing.T) {
 	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice|is kept")
 	// Each search starts at a seed that was known to succeed, which only saves time.
-	firstSeeds := map[mutation]uint64{unconfirmed: 1, justBooted: 4, forgetsLoss: 3, keepsKeyless: 7, keepsEarly: 0}
+	firstSeeds := map[mutation]uint64{unconfirmed: 1, justBooted: 4, forgetsLoss: 5, keepsKeyless: 7, keepsEarly: 25}
 	for mutation, first := range firstSeeds {
 		t.Run(string(mutation), func(t *testing.T) {
 			for seed := first; seed < first+100; seed++ {

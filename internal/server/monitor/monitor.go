@@ -434,11 +434,15 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		first := networks[0]
 
 		// The other members connect as clients do, but say nothing about the real ones. Neither
-		// does a mount on this machine, which works without any network.
+		// does a mount on this machine or in one of its guests, which works without any network.
+		guests := sync.OnceValue(func() func(netip.Addr) bool {
+			link, _, _ := m.Host.Interface(first.mount.Prefix, first.mount.Device) // observed.Up says that it exists
+			return m.Host.Guests(link.Name)
+		})
 		irrelevant := func(conn *rpc.Conn) bool {
 			from := machineOf(conn)
 			isLocal := from == conn.LocalAddr().Addr() || slices.Contains(observed.Own, reach.IDOf(from))
-			return m.networkOf(conn) != first || isMember(from) || isLocal
+			return m.networkOf(conn) != first || isMember(from) || isLocal || guests()(from)
 		}
 		clients := func() []*rpc.Conn { return slices.DeleteFunc(m.server.Conns(), irrelevant) }
 		observed.Clients = m.keepalive.assess(clients, uncertain, first.alive)

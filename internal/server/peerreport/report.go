@@ -19,10 +19,12 @@ type Space struct {
 	// Below is set if the disk has no room for the volume to grow, usually because its free space
 	// is below Reserve. Exhausted is set if it has no room for overwriting either.
 	Below, Exhausted bool
-	// Ceiling, Brim, Share and LogEnd are the replica's limits for a gateway.Budget.
-	Ceiling, Brim, Share, LogEnd uint64
+	// Ceiling, Brim, Share, LogEnd and RemovalEnd are the replica's limits for a gateway.Budget.
+	Ceiling, Brim, Share, LogEnd, RemovalEnd uint64
+	// HasNeighbors is set if other volumes have replicas on the disk.
+	HasNeighbors bool
 	// Fast is zero unless the replica has a fast part. Exhausted and LogEnd then cover both parts,
-	// and the other fields above describe the disk with the file data.
+	// RemovalEnd describes the fast part, and the other fields the disk with the file data.
 	Fast FastSpace
 }
 
@@ -74,22 +76,27 @@ type Report struct {
 	Missing, Fetched, Rate uint64
 	// Count is the cluster.State.Count of the node's cluster state, or 0 if it is unknown.
 	Count uint64
+	// CPULimit and CPUAvailable are those of the node's resources.CPUShare, in thousandths of a
+	// CPU, or 0 if they are unknown.
+	CPULimit, CPUAvailable uint64
 }
 
 // numbers and flags list the fields in the order of the encoding. A later release may only append
 // to them: a reader ignores what it does not know, and takes what is missing as zero.
-func (r *Report) numbers() [26]*uint64 {
+func (r *Report) numbers() [29]*uint64 {
 	return [...]*uint64{
 		&r.Free, &r.Total, &r.Reserve, &r.Files, &r.AllFiles, &r.Ceiling, &r.Brim, &r.Share, &r.LogEnd,
 		&r.DigestIndex, &r.Checked, &r.Repaired, &r.Lost, &r.Obstacles, &r.Reaches, &r.Missing, &r.Fetched, &r.Rate,
 		&r.Fast.Free, &r.Fast.Total, &r.Fast.Reserve, &r.Fast.Files, &r.Fast.AllFiles, &r.Fast.Ceiling, &r.Fast.Brim,
-		&r.Count,
+		&r.Count, &r.RemovalEnd, &r.CPULimit, &r.CPUAvailable,
 	}
 }
 
 // flags lists the boolean fields in the order of their bits in the encoding, the lowest first.
-func (r *Report) flags() [7]*bool {
-	return [...]*bool{&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace, &r.Fast.Below}
+func (r *Report) flags() [8]*bool {
+	return [...]*bool{
+		&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace, &r.Fast.Below, &r.HasNeighbors,
+	}
 }
 
 // Encode serializes the report: the digest, the view after a byte with its length, and then the

@@ -38,6 +38,8 @@ const (
 	Obsolescence
 	// Evacuation means that the leader's node is in standby or leaving.
 	Evacuation
+	// Starvation means that the leader is short of CPU, and another member has much more.
+	Starvation
 	// Failback means that a preferred node has been eligible to lead for long enough.
 	Failback
 	// Connectivity means that another member can reach more peers than the leader can.
@@ -66,6 +68,7 @@ var policies = [causes]struct {
 	Publication:  {tolerates: Tolerable, backoff: afterSuspicion},
 	Obsolescence: {tolerates: Tolerable, backoff: noBackoff},
 	Evacuation:   {tolerates: Tolerable, backoff: noBackoff},
+	Starvation:   {tolerates: 0, backoff: afterSuspicion},
 	Failback:     {tolerates: 0, backoff: noBackoff},
 	Connectivity: {tolerates: 0, backoff: afterSuspicion},
 	Requested:    {tolerates: Tolerable, backoff: noBackoff},
@@ -100,7 +103,7 @@ const linkDelay = 3 * time.Second
 // a successor and is not in its back-off wins.
 func Decide(facts *Facts, history *History) Decision {
 	rules := []func(*Facts, *History) Decision{
-		stall, network, soundness, publication, obsolescence, evacuation, failback, connectivity,
+		stall, network, soundness, publication, obsolescence, evacuation, starvation, failback, connectivity,
 	}
 
 	// If no rule moves leadership, the first that has a cause explains why it stays.
@@ -312,6 +315,27 @@ func obsolescence(facts *Facts, _ *History) Decision {
 func evacuation(facts *Facts, _ *History) Decision {
 	if reasons := facts.Leader.Reasons & (Standby | Leaving); reasons != 0 {
 		return facts.chooseSuccessor(Evacuation, facts.describe(facts.Leader.Node, reasons))
+	}
+	return Decision{}
+}
+
+// starvationDelay is how long a leader must be starved beside a better member before it hands over.
+// It covers two measurements of the CPUs, and the burst of work that follows a failover.
+const starvationDelay = 10 * time.Second
+
+// starvation moves leadership away from a leader that alone is short of CPU.
+func starvation(facts *Facts, history *History) Decision {
+	if history.starvedSince.IsZero() || facts.Now.Sub(history.starvedSince) < starvationDelay {
+		return Decision{}
+	}
+
+	for _, member := range facts.Others {
+		eligibleSince := history.eligibleSince[member.Node]
+		if facts.hasMoreCPU(member) && facts.Now.Sub(eligibleSince) >= starvationDelay {
+			why := facts.describe(facts.Leader.Node, Starved) + ", and node " + facts.State.NodeName(member.Node) +
+				" has CPU to spare"
+			return Decision{To: member.Node, Cause: Starvation, Why: why}
+		}
 	}
 	return Decision{}
 }

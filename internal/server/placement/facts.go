@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/lists"
+	"holdfast/internal/base/resources"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
@@ -37,6 +38,8 @@ type Member struct {
 	diskDistrusted bool
 	// count is peerreport.Report.Count.
 	count uint64
+	// cpuLimit and cpuAvailable are as in resources.CPUShare.
+	cpuLimit, cpuAvailable float64
 }
 
 // Facts is a snapshot of a volume leader's knowledge.
@@ -56,10 +59,13 @@ type Facts struct {
 	Commit uint64
 	// Allowance is how much longer than by default a live member may be silent at present.
 	Allowance time.Duration
+	// CPU is the share of the leader's process, and Stalled its total of pace.Meter.Stalled.
+	CPU     resources.CPUShare
+	Stalled time.Duration
 }
 
 // Gather assesses the members of a volume from the cluster state, the leader's own report, and the
-// leader's Raft status. The caller adds Network, Stall and Allowance.
+// leader's Raft status. The caller adds Network and the fields that follow it, except Commit.
 func Gather(
 	now time.Time, state *cluster.State, vol *cluster.Volume, own *peerreport.Report, status *core.Status,
 ) *Facts {
@@ -88,6 +94,8 @@ func (f *Facts) member(node uint64, report *peerreport.Report) Member {
 	member := Member{Node: node, Reasons: Reasons(report.Obstacles) & obstacles, Links: int(report.Reaches) - 1}
 
 	member.count = report.Count
+	member.cpuLimit = float64(report.CPULimit) / 1000
+	member.cpuAvailable = float64(report.CPUAvailable) / 1000
 
 	configured := f.State.Node(node)
 	if configured == nil || configured.Leaving || !slices.Contains(f.Volume.Members, node) {
@@ -180,4 +188,17 @@ func (f *Facts) candidates(tolerated Reasons) []Member {
 // does. Such a member could replicate writes to peers that the leader cannot.
 func (f *Facts) betterConnected(m Member) bool {
 	return m.Reasons == 0 && f.Leader.Links > unknownLinks && m.Links > f.Leader.Links
+}
+
+// hasMoreCPU reports whether m is eligible to lead, and could give the volume at least twice the
+// CPU that the leader gets. That a follower keeps time proves nothing, because it has no clients.
+func (f *Facts) hasMoreCPU(m Member) bool {
+	switch {
+	case m.Reasons != 0 || m.cpuLimit == 0 || f.CPU.Limit == 0:
+		return false
+	case f.CPU.Throttled:
+		// Bursts can exhaust a quota that is far above the average use.
+		return m.cpuLimit >= 2*f.CPU.Limit
+	}
+	return m.cpuAvailable >= 2*f.CPU.Used
 }

@@ -17,14 +17,18 @@ type History struct {
 	// outlinkedSince is when an eligible member became better connected than the leader, or zero if
 	// there is no such member.
 	outlinkedSince time.Time
+	// starvedSince is since when the leader has been starved and has kept stalling, or zero.
+	// stalledAt is when Facts.Stalled last rose, to the value stalled.
+	starvedSince, stalledAt time.Time
+	stalled                 time.Duration
 	// dueIndex was committed at least applyTime ago, so a member that keeps up has applied it.
 	// nextDueIndex takes its place at nextDueAt.
 	dueIndex, nextDueIndex uint64
 	nextDueAt              time.Time
 	// moveBackoffs holds a separate back-off for each cause, so that a client that provokes moves
 	// for one cause cannot delay the reaction to another, such as a pulled cable.
-	moveBackoffs              [causes]backoff
-	shunBackoff, stallBackoff backoff
+	moveBackoffs                             [causes]backoff
+	shunBackoff, stallBackoff, starveBackoff backoff
 }
 
 // backoffKind determines how soon a cause may move leadership again.
@@ -94,10 +98,11 @@ func (h *History) begin(now time.Time, term uint64) {
 	h.leadsSince = now
 	h.eligibleSince = nil
 	h.outlinkedSince = time.Time{}
+	h.starvedSince = time.Time{}
 
 	// Clear the obstacles from past failures. Either an administrator chose this member or no other
 	// member could lead, so its current observations take precedence.
-	for _, b := range []*backoff{&h.shunBackoff, &h.stallBackoff} {
+	for _, b := range []*backoff{&h.shunBackoff, &h.stallBackoff, &h.starveBackoff} {
 		if b.until.After(now) {
 			b.until = now
 		}
@@ -133,6 +138,24 @@ func (h *History) Observe(facts *Facts) {
 	case h.outlinkedSince.IsZero():
 		h.outlinkedSince = facts.Now
 	}
+	h.observeStarvation(facts)
+}
+
+// observeStarvation updates starvedSince. The reason Starved outlasts a shortage by many seconds,
+// in which a move would only disturb the clients.
+func (h *History) observeStarvation(facts *Facts) {
+	const longestCalm = 4 * time.Second
+	if facts.Stalled > h.stalled {
+		h.stalled = facts.Stalled
+		h.stalledAt = facts.Now
+	}
+
+	switch {
+	case facts.Leader.Reasons&Starved == 0 || facts.Now.Sub(h.stalledAt) > longestCalm:
+		h.starvedSince = time.Time{}
+	case h.starvedSince.IsZero():
+		h.starvedSince = facts.Now
+	}
 }
 
 // NoteMove records that the leader has carried out a decision, or has disrupted its clients in the
@@ -159,6 +182,9 @@ func (h *History) NoteMove(now time.Time, decision Decision) {
 		h.shunBackoff.record(now, whileShunned, 0 /* free */)
 	case decision.Cause == Frozen || decision.Cause == Slow:
 		h.stallBackoff.record(now, whileStalled, 0 /* free */)
+	case decision.Cause == Starvation:
+		// Without clients it will seem well, and would get the volume back by a failback.
+		h.starveBackoff.record(now, whileShunned, 0 /* free */)
 	}
 }
 
@@ -175,6 +201,9 @@ func (h *History) Obstacles(now time.Time) (reasons Reasons) {
 	}
 	if now.Before(h.stallBackoff.until) {
 		reasons |= Stalled
+	}
+	if now.Before(h.starveBackoff.until) {
+		reasons |= Starved
 	}
 	return reasons
 }

@@ -238,7 +238,9 @@ func TestOverloadByPauses(t *testing.T) {
 			c := nodetest.NewWithVolume(t, nodetest.Options{})
 			load := startLightLoad(c)
 
-			expectTakeovers(c, 2, func() { pauseRepeatedly(c, stagger) })
+			// The pattern shows when the second leader is back, and the third may be paused by
+			// then.
+			expectTakeovers(c, 3, func() { pauseRepeatedly(c, stagger) })
 			expectBlame(c, api.ResourceCPU)
 			load.stop()
 			writes, longest := load.results()
@@ -396,4 +398,28 @@ func TestOverloadBySlowFlushes(t *testing.T) {
 		}
 		expectCalm(c)
 	})
+}
+
+// TestStarvedLeader gives the leader of many clients too little CPU. It hands over if that helps.
+func TestStarvedLeader(t *testing.T) {
+	const share = 0.05
+	for _, othersShare := range []float64{0, share} {
+		nodetest.Subtest(t, fmt.Sprint("the others have ", othersShare), func(t *testing.T) {
+			c := nodetest.NewWithVolume(t, nodetest.Options{})
+			leader := c.Leader()
+			crowd := c.Crowd(100, time.Second/8)
+			defer crowd.Stop()
+
+			limitCPUs(c, othersShare)
+			leader.LimitCPU(share)
+			time.Sleep(25 * time.Second)
+
+			failovers, err := leader.API().Failovers(c.Context(), api.FailoverOptions{Name: "v"})
+			c.Must(err)
+			handedOver := strings.Contains(fmt.Sprint(failovers), "has CPU to spare")
+			if want := othersShare == 0; handedOver != want || (want && c.Leader() == leader) {
+				t.Errorf("node %s leads after node %s, want a handover = %t", c.Leader().Name, leader.Name, want)
+			}
+		})
+	}
 }
