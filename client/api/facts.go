@@ -19,7 +19,8 @@ type Fault struct {
 	// Peer is the other end, if the fault is between two nodes.
 	Peer string `json:"peer,omitempty"`
 	// Setting names the setting that is not in effect (FaultNotInEffect), the port that clients
-	// cannot connect to (FaultShutOut), or the disk (FaultDiskFailed).
+	// cannot connect to (FaultShutOut), the disk (FaultDiskFailed), or the client
+	// (FaultClientRefused).
 	Setting string `json:"setting,omitempty"`
 	// Detail is human-readable text, such as an error or a missing item. No code parses it.
 	Detail string `json:"detail,omitempty"`
@@ -107,6 +108,9 @@ const (
 	// FaultTLSExpiry means that a certificate of the volume or of a connected client has expired or
 	// expires soon. Detail names it and says when.
 	FaultTLSExpiry FaultKind = "tls-expiry"
+	// FaultClientRefused means that a client that holds locks is being refused. Setting is its
+	// address, and Detail says why.
+	FaultClientRefused FaultKind = "client-refused"
 	// FaultAuditLoss means that the node's audit log has lost young records.
 	FaultAuditLoss FaultKind = "audit-loss"
 	// FaultMustAnswer means that the leader cannot reach addresses that it is required to reach.

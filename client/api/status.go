@@ -602,8 +602,10 @@ type SpaceStatus struct {
 	// free. It exceeds the volume's setting if the volumes on that disk need more.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
 	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
-	// Exhausted means that overwriting is refused too, because the reserve is used up.
+	// Exhausted means that there is no room for any overwrite, because the reserve is used up.
 	Exhausted bool `json:"exhausted,omitempty"`
+	// WritesWait means that clients have tried to overwrite data, and are waiting for space.
+	WritesWait bool `json:"writes_wait,omitempty"`
 	// LowNodes lists the nodes that are below their reserve, as far as the leader knows.
 	LowNodes []string `json:"low,omitempty"`
 	// FewInodes lists the nodes in Low whose file systems lack free inodes, but not free bytes.

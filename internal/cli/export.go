@@ -340,6 +340,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				Mount  string `json:"mount"` // the arguments for mount -t nfs
 				config.Export
 			}
+			principals := kerberosPrincipals(cmd, o, &cfg.Spec)
 			rows := []row{}
 			for i := range cfg.Spec.Volumes {
 				spec := &cfg.Spec.Volumes[i]
@@ -347,7 +348,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					continue
 				}
 				for _, e := range spec.Exports {
-					options, mount := spec.MountSource(e.Path)
+					options, mount := spec.MountArguments(e.Path, principals[spec.Name])
 					if len(options) > 0 {
 						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}
@@ -542,4 +543,27 @@ Exit code: 0 if the directory is no longer exported, 2 if the deletion was not c
 	cmd.Flags().BoolVar(&destroy, "delete-data", false, "also delete the files and snapshots")
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm --delete-data by repeating the `path`")
 	return cmd
+}
+
+// kerberosPrincipals returns, for each volume with an export for Kerberos, the principals in its
+// keytab as config.VolumeSpec.MountCommand takes them. It leaves out those that it cannot get.
+func kerberosPrincipals(cmd *cobra.Command, o *options, cluster *config.Spec) map[string]string {
+	principals := map[string]string{}
+	for i := range cluster.Volumes {
+		volume := &cluster.Volumes[i]
+		usesKerberos := func(export config.Export) bool {
+			return len(export.Clients) > 0 && strings.Contains(strings.Join(export.Clients[0].Options, ","), "krb5")
+		}
+		if !slices.ContainsFunc(volume.Exports, usesKerberos) {
+			continue
+		}
+
+		keys, _ := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
+			return c.Keys(ctx, volume.Name)
+		})
+		for _, key := range keys.Keytab {
+			principals[volume.Name] += key.Principal + " "
+		}
+	}
+	return principals
 }

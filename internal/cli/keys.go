@@ -70,10 +70,12 @@ func newKeysSet(o *options) *cobra.Command {
 		Use:   "set VOLUME",
 		Short: "Give a volume a keytab or certificates, or remove them",
 		Long: `Give a volume a Kerberos keytab, a TLS certificate, or authorities for the certificates of its clients.
-Mounted clients are not interrupted, so this also renews them.
+Renewing them does not interrupt mounted clients. If the change takes away a key or an authority that
+clients use, the command lists those clients, and says what they must do.
 
 Only the AES keys of nfs/HOST principals are taken from a keytab. The previous version of each is
-kept, because clients still have tickets for it; add --remove keytab to drop it.
+kept, because clients still have tickets for it; add --remove keytab to drop it. That stops all
+Kerberos clients until they restart rpc-gssd, and their users until they run kinit.
 
 Exit code: 0 if the keys were changed, 1 otherwise.`,
 		Example: `  holdfast volume keys set main --keytab nfs.keytab

@@ -99,6 +99,7 @@ type Node struct {
 	jobGuard        *quarantine.Guard
 	asker           *report.Asker
 	usage           *report.Usage
+	shuttingDown    atomic.Bool // the machine has announced its shutdown
 	alerts          *alerts
 	returnedNodes   *returnedNodes
 	movedNodes      *movedNodes

@@ -136,6 +136,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 		ScrubInterval:   n.tuning.ScrubInterval,
 		Metrics:         n.clientMetrics,
 		Meters:          n.meters,
+		CPUShare:        n.usage.CPUShare,
 	}
 
 	if wrap := n.tuning.Store; wrap != nil {

@@ -94,18 +94,19 @@ const (
 	flagFull        = 1
 	flagExhausted   = 2
 
-	fieldRules     = 1 // see appendRule
-	fieldCall      = 2 // XID, program, version, procedure
-	fieldCaller    = 3 // authentication flavor, UID, GID, supplementary GIDs
-	fieldMachine   = 4 // the caller's machine name
-	fieldGroups    = 5 // GIDs that the leader looked up
-	fieldBulk      = 6 // offset in the arguments, length
-	fieldNotes     = 7
-	fieldPrincipal = 8 // the caller's Kerberos principal
-	fieldFormerXID = 9
-	fieldOmitted   = 10 // offset in the arguments, length
-	fieldMetadata  = 11 // txn.MetadataRoom: ceiling u64, brim u64
-	lastField      = fieldMetadata
+	fieldRules      = 1 // see appendRule
+	fieldCall       = 2 // XID, program, version, procedure
+	fieldCaller     = 3 // authentication flavor, UID, GID, supplementary GIDs
+	fieldMachine    = 4 // the caller's machine name
+	fieldGroups     = 5 // GIDs that the leader looked up
+	fieldBulk       = 6 // offset in the arguments, length
+	fieldNotes      = 7
+	fieldPrincipal  = 8 // the caller's Kerberos principal
+	fieldFormerXID  = 9
+	fieldOmitted    = 10 // offset in the arguments, length
+	fieldMetadata   = 11 // txn.MetadataRoom: ceiling u64, brim u64
+	fieldRemovalEnd = 12 // txn.Room.RemovalEnd u64
+	lastField       = fieldRemovalEnd
 
 	// A field starts with a word that holds its tag above fieldLengthBits of length.
 	fieldTagBytes   = 4
@@ -118,6 +119,7 @@ const (
 	ruleBytes         = 24
 	encodedSpanBytes  = 8
 	metadataRoomBytes = 16
+	removalEndBytes   = 8
 	// maxOmittedBytes exceeds the size of any call.
 	maxOmittedBytes = 4 << 20
 )
@@ -151,7 +153,8 @@ const (
 // the call need no extra space, because they are never longer than the RPC header.
 func HeadroomBytes(rules int) int {
 	const usualNotes = 32
-	fields := fieldBytes(encodedSpanBytes) + fieldBytes(metadataRoomBytes) + fieldBytes(usualNotes)
+	room := fieldBytes(metadataRoomBytes) + fieldBytes(removalEndBytes)
+	fields := fieldBytes(encodedSpanBytes) + room + fieldBytes(usualNotes)
 	return entryFixedBytes + rules*ruleBytes + fields
 }
 
@@ -173,6 +176,9 @@ func (e *Entry) HeaderBytes() int {
 	}
 	if e.Room.Metadata.Limited() {
 		size += fieldBytes(metadataRoomBytes)
+	}
+	if e.Room.RemovalEnd != 0 {
+		size += fieldBytes(removalEndBytes)
 	}
 
 	if e.Kind == EntryCall {
@@ -337,6 +343,10 @@ func (e *Entry) appendFields(buf []byte) []byte {
 		buf = appendTag(buf, fieldMetadata, metadataRoomBytes)
 		buf = schema.AppendNumbers(buf, room.Ceiling, room.Brim)
 	}
+	if e.Room.RemovalEnd != 0 {
+		buf = appendTag(buf, fieldRemovalEnd, removalEndBytes)
+		buf = schema.AppendNumbers(buf, e.Room.RemovalEnd)
+	}
 	buf = appendText(buf, fieldNotes, e.Notes)
 	buf = appendTag(buf, fieldGroups, len(e.Groups)*wordBytes)
 	return appendWords(buf, e.Groups...)
@@ -439,6 +449,8 @@ func (e *Entry) decodeField(tag byte, value []byte) error {
 		e.Notes = value
 	case tag == fieldMetadata && len(value) == metadataRoomBytes:
 		schema.ReadNumbers(value, &e.Room.Metadata.Ceiling, &e.Room.Metadata.Brim)
+	case tag == fieldRemovalEnd && len(value) == removalEndBytes:
+		schema.ReadNumbers(value, &e.Room.RemovalEnd)
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	case e.Kind == EntryCall:

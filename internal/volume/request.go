@@ -77,6 +77,9 @@ type Request struct {
 	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
 	// reply must be discarded. The test for a lock can set NeedsLog without Bypass.
 	Bypass, NeedsLog bool
+	// LacksSpace, with Bypass, means that the call's WRITE must wait for space. Read then only asks
+	// the client to send it again.
+	LacksSpace bool
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
 	// RefusingExport is set by a Program to an export that has refused the request for its flavor

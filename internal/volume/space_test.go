@@ -85,6 +85,7 @@ func TestAllocateCeiling(t *testing.T) {
 // promised twice, and file data must neither use it up nor add to it.
 func TestMetadataRoom(t *testing.T) {
 	node := newSite(t)
+	node.upgrade()
 	node.export("/x")
 	node.ok(node.put("/x/a", 0, noise(1, 3000)))
 	node.ok(node.put("/x/b", 0, noise(2, 3000)))
@@ -99,8 +100,8 @@ func TestMetadataRoom(t *testing.T) {
 	node.ok(node.put("/x/a", 0, []byte{1}))
 	node.remove("large")
 	node.settle()
-	if status := node.put("/x/b", 0, []byte{1}); status != nfsstatus.ErrNoSpace {
-		t.Errorf("a second copy for the snapshot: got %v, want ErrNoSpace", status)
+	if status := node.put("/x/b", 0, []byte{1}); status != nfsstatus.ErrDelay {
+		t.Errorf("a second copy for the snapshot: got %v, want ErrDelay", status)
 	}
 
 	want := node.v.base.State
@@ -118,7 +119,8 @@ func (withoutData) ShareObject(uint64, int64, []byte, string) error { return nil
 // TestRoom crosses every change with every state of the disks. The files have large attributes,
 // which a snapshot copies at the first change.
 func TestRoom(t *testing.T) {
-	const growth, overwrite, trim, removal = 0, 1, 2, 3 // a trim leaves its inode
+	// An update changes attributes, an overwrite changes data, and a trim leaves its inode.
+	const growth, update, overwrite, trim, removal = 0, 1, 2, 3, 4
 	type change = func(tx *Tx, inode *schema.Inode) nfsstatus.Status
 	block := noise(1, content.BlockBytes)
 	value := noise(2, 20000)
@@ -164,6 +166,11 @@ func TestRoom(t *testing.T) {
 			return second(tx.Files.Allocate(nil, inode, 0, 1<<20))
 		}},
 		{"clone", "/large", growth, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			_, _, status := tx.Files.CloneRange(nil, inode, 2*content.BlockBytes, inode, 0, content.BlockBytes,
+				false /* partial */)
+			return status
+		}},
+		{"clone over data", "/large", overwrite, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
 			_, _, status := tx.Files.CloneRange(nil, inode, content.BlockBytes, inode, 0, content.BlockBytes,
 				false /* partial */)
 			return status
@@ -172,12 +179,12 @@ func TestRoom(t *testing.T) {
 		{"overwrite", "/large", overwrite, write(0, content.BlockBytes)},
 		{"patch", "/large", overwrite, write(7, 100)},
 		{"overwrite inline", "/small", overwrite, write(0, 3000)},
-		{"allocate again", "/large", overwrite, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+		{"allocate again", "/large", update, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
 			return second(tx.Files.Allocate(nil, inode, 0, 1))
 		}},
-		{"replace xattr", "/small", overwrite, setXattr("a")},
-		{"chmod", "/small", overwrite, set(namespace.SetAttr{Mode: new(uint32(0o400))})},
-		{"rename", "", overwrite, rename("n")},
+		{"replace xattr", "/small", update, setXattr("a")},
+		{"chmod", "/small", update, set(namespace.SetAttr{Mode: new(uint32(0o400))})},
+		{"rename", "", update, rename("n")},
 		{"remove while open", "", trim, rename(".nfs0001")},
 		{"truncate", "/large", trim, set(namespace.SetAttr{Size: new(uint64(0))})},
 		{"punch", "/large", trim, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
@@ -196,17 +203,18 @@ func TestRoom(t *testing.T) {
 			admits   int // this kind and the later ones
 		}{
 			{txn.Room{Ceiling: 1 << 30}, true, growth},
-			{txn.Room{Ceiling: 1}, false, overwrite},
-			{txn.Room{Ceiling: 1}, true, trim},
+			{txn.Room{Ceiling: 1}, false, update},
+			{txn.Room{Ceiling: 1}, true, overwrite},
 			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1 << 30, Brim: 1 << 30}}, true, growth},
-			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1 << 30}}, true, trim},
+			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1 << 30}}, true, overwrite},
 			{txn.Room{Exhausted: true, Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1}}, true, removal},
-			{txn.Room{Full: true}, false, overwrite},
-			{txn.Room{Full: true}, true, trim},
+			{txn.Room{Full: true}, false, update},
+			{txn.Room{Full: true}, true, overwrite},
 			{txn.Room{Full: true, Exhausted: true, Ceiling: 1, Brim: 1, Share: 1}, false, trim},
 			{txn.Room{Full: true, Exhausted: true, Ceiling: 1, Brim: 1, Share: 1}, true, removal},
 		} {
 			node := newSite(t)
+			node.upgrade()
 			node.export("/x")
 			for name, size := range map[string]int{"/x/small": 3000, "/x/large": 2 * content.BlockBytes} {
 				node.ok(node.put(name, 0, value[:size]))
@@ -221,6 +229,9 @@ func TestRoom(t *testing.T) {
 			want := nfsstatus.OK
 			if op.kind < tt.admits {
 				want = nfsstatus.ErrNoSpace
+			}
+			if op.kind == overwrite && op.kind < tt.admits {
+				want = nfsstatus.ErrDelay
 			}
 
 			got := node.at("/x"+op.path, op.do)
@@ -277,5 +288,107 @@ func TestFrees(t *testing.T) {
 			t.Errorf("deleting %v has freed %d bytes, want the predicted %d and at most a block more",
 				names, freed, predicted)
 		}
+	}
+}
+
+// TestOverwritesAtLimits overwrites files whose blocks are shared, when each limit is reached.
+func TestOverwritesAtLimits(t *testing.T) {
+	const size = 4 * content.BlockBytes
+	sharers := map[string]func(*site){
+		"nothing":    func(*site) {},
+		"a snapshot": func(node *site) { node.snapshot("/x", "s") },
+		"a copy": func(node *site) {
+			node.ok(node.put("/x/copy", 0, nil))
+			node.ok(node.at("/x/copy", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+				source := must(t)(lookupPath(tx, "/x/f"))
+				_, _, status := tx.Files.CloneRange(nil, inode, 0, source, 0, 0, false /* partial */)
+				return status
+			}))
+		},
+	}
+	limits := map[string]func(*site){
+		"the size":      func(node *site) { node.propose(Entry{Kind: EntryLimit, Payload: LimitPayload(1)}, nil) },
+		"the reserve":   func(node *site) { node.room = txn.Room{Full: true, Ceiling: 1, Brim: 1 << 30} },
+		"the fast part": func(node *site) { node.room = txn.Room{Full: true, Metadata: txn.MetadataRoom{Ceiling: 1}} },
+	}
+
+	for sharer, share := range sharers {
+		for limit, reach := range limits {
+			node := newSite(t)
+			node.upgrade()
+			node.export("/x")
+			node.ok(node.put("/x/f", 0, noise(1, size)))
+			node.ok(node.at("/x/f", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+				return second(tx.Files.Write(nil, inode, 2*size, noise(1, size))) // after a hole
+			}))
+			node.ok(node.put("/x/tiny", 0, noise(1, 100)))
+			share(node)
+			reach(node)
+
+			for _, tt := range []struct {
+				path         string
+				off          uint64
+				length, want int // want is 0 for ErrNoSpace
+			}{
+				{"/x/f", 0, size, size},
+				{"/x/f", 2*size + 7, 100, 100},
+				{"/x/f", size - 10, size, 10},            // into the hole
+				{"/x/f", 2*size + 5, 2 * size, size - 5}, // beyond the end
+				{"/x/f", size, 1, 0},
+				{"/x/f", 3 * size, 1, 0},
+				{"/x/tiny", 0, 100, 100},
+				{"/x/tiny", 0, 2 * size, 100},
+			} {
+				var written int
+				status := node.at(tt.path, func(tx *Tx, inode *schema.Inode) (status nfsstatus.Status) {
+					_, written, status = tx.Files.WriteSome(nil, inode, tt.off, noise(2, tt.length))
+					return status
+				})
+				if written != tt.want || (status != nfsstatus.OK) != (tt.want == 0) {
+					t.Errorf("at %s, with blocks shared by %s: %+v wrote %d bytes with %v",
+						limit, sharer, tt, written, status)
+				}
+			}
+		}
+	}
+}
+
+// TestRemovalsArePaced removes files that a snapshot must copy, without newer statistics.
+func TestRemovalsArePaced(t *testing.T) {
+	node := newSite(t)
+	node.upgrade()
+	node.export("/x")
+	for _, name := range []string{"/x/a", "/x/b", "/x/c"} {
+		node.ok(node.put(name, 0, noise(1, 3000)))
+	}
+	node.ok(node.put("/x/large", 0, noise(1, 100_000)))
+	node.snapshot("/x", "s")
+	remove := func(name string) nfsstatus.Status {
+		return node.at("/x", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+			return tx.Tree.Remove(nil, dir, name, namespace.RemoveAny)
+		})
+	}
+
+	node.room = txn.Room{Full: true, Exhausted: true, Ceiling: 1, Brim: 1, RemovalEnd: 3000}
+	node.ok(remove("a"))
+	if status := remove("b"); status != nfsstatus.ErrDelay {
+		t.Errorf("a second copy: got %v, want ErrDelay", status)
+	}
+	node.ok(remove("large")) // the snapshot takes over its blocks
+
+	node.room.RemovalEnd = node.v.Footprint().Admitted + 1
+	node.ok(remove("b"))
+}
+
+// TestOverwriteBeforeFinalization checks that release 1.1 would refuse the same entries.
+func TestOverwriteBeforeFinalization(t *testing.T) {
+	node := newSite(t)
+	node.export("/x")
+	node.ok(node.put("/x/f", 0, noise(1, 2*content.BlockBytes)))
+	node.snapshot("/x", "s")
+
+	node.room.Full = true
+	if status := node.put("/x/f", 0, []byte{1}); status != nfsstatus.ErrNoSpace {
+		t.Errorf("got %v, want ErrNoSpace", status)
 	}
 }

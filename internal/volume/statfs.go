@@ -12,13 +12,13 @@ import (
 
 // Footprint holds the figures from which a replica's need for disk space follows.
 type Footprint struct {
-	Used  uint64 // see Volume.Usage
-	Files uint64
+	Used, Limit uint64 // see Volume.Usage
+	Files       uint64
 	// Logged is the size of all entries that were ever applied. It is replicated, so it is a
 	// position that all replicas understand. Checkpointed is its value at the last checkpoint.
 	Logged, Checkpointed uint64
-	// Admitted is the bytes of metadata that were ever admitted under a txn.MetadataRoom. It is a
-	// replicated position too.
+	// Admitted is the bytes of metadata that were ever admitted under a txn.MetadataRoom or a
+	// txn.Room.RemovalEnd. It is a replicated position too.
 	Admitted uint64
 	// Unwritten is the bytes of file data that Used counts, but that the host has yet to be given.
 	Unwritten uint64
@@ -109,33 +109,62 @@ func (s FSStat) withFreeFilesAtMost(limit uint64) FSStat {
 	return s
 }
 
-// WriteGrows reports whether the first WRITE of a call would now do more than overwrite in place.
-func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
+// WriteOutlook is what would become of a WRITE on disks that are short of space.
+type WriteOutlook uint8
+
+// The values of WriteOutlook.
+const (
+	WriteProceeds WriteOutlook = iota // at least its beginning overwrites, and there is room for that
+	WriteWaits                        // it overwrites, but there is no room for now
+	WriteGrows                        // it needs space for its first byte, or is invalid
+)
+
+// ForeseeWrite returns the outlook of the first WRITE of a call, if it were applied now with room.
+func (v *Volume) ForeseeWrite(program Previewer, req *Request, room txn.Room) (outlook WriteOutlook) {
 	// Apply reports any damage.
 	_ = v.readYielding(0 /* now */, txn.WholeState, func(tx *Tx) {
+		tx.meta.State = v.base.State // a read has only a part of it by default
+		tx.meta.Space.Room = room
+		outlook = WriteGrows
+
 		// The preview only serves to find the call's WRITEs, for each of which it calls OnWrite.
 		sawWrite := false
 		tx.Files.OnWrite = func(inode *schema.Inode, off, end uint64) {
 			if !sawWrite {
-				grows = !tx.overwritesInPlace(inode, off, end)
+				outlook = tx.foreseeWrite(inode, off, end)
 			}
 			sawWrite = true
 		}
 		program.Preview(tx, req, func(*schema.Inode, bool) {})
 	})
-	return grows
+	return outlook
 }
 
-// overwritesInPlace reports whether a write to the bytes [off, end) is valid and needs no space.
-func (tx *Tx) overwritesInPlace(inode *schema.Inode, off, end uint64) bool {
+// foreseeWrite returns the outlook of a write to the bytes [off, end).
+func (tx *Tx) foreseeWrite(inode *schema.Inode, off, end uint64) WriteOutlook {
 	currentFile := inode.Type == schema.TypeFile && inode.IsCurrent()
 	validRange := off < end && end <= schema.MaxFileBytes
 	if !currentFile || !validRange {
-		return false
+		return WriteGrows
 	}
 
-	_, space := tx.Files.BytesNeeded(inode, off, end)
-	return space == 0
+	space := &tx.meta.Space
+	if !space.OverwritesProceed() {
+		// Earlier versions refuse all but the overwriting of blocks that are not shared.
+		if _, bytes := tx.Files.BytesNeeded(inode, off, end); bytes > 0 || space.Room.Exhausted {
+			return WriteGrows
+		}
+		return WriteProceeds
+	}
+
+	end = tx.Files.OverwriteEnd(inode, off, end)
+	if end == off {
+		return WriteGrows
+	}
+	if _, bytes := tx.Files.BytesNeeded(inode, off, end); !space.FitsOverwrite(bytes, inode) {
+		return WriteWaits
+	}
+	return WriteProceeds
 }
 
 // TakeWantedBytes returns the size of the last ALLOCATE that had to wait because its space was not
@@ -147,6 +176,7 @@ func (v *Volume) Footprint() Footprint {
 	_, state, _ := v.loadStatus()
 	return Footprint{
 		Used:         state.Used,
+		Limit:        state.Limit,
 		Files:        state.Inodes,
 		Logged:       state.Logged,
 		Admitted:     state.Admitted,

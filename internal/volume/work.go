@@ -116,8 +116,11 @@ func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool
 		return done, nil
 	case schema.JobOrphans:
 		const budgetPerOrphan = 8
-		done = tx.Tree.ReleaseOrphans(position, max(worker.Budget/budgetPerOrphan, 1))
+		done, lacksSpace := tx.Tree.ReleaseOrphans(position, max(worker.Budget/budgetPerOrphan, 1))
 		worker.Budget = 0 // As for JobRetire.
+		if lacksSpace {
+			return false, schema.DiskFull(tx.v.Name())
+		}
 		return done, nil
 	case schema.JobTransfer:
 		return tx.transfers.Continue(worker, job.Dataset)

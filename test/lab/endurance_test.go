@@ -23,8 +23,8 @@ const enduranceMemory = 256 << 20
 
 // TestEndurance is TestChaos with everything else at the same time: a third client runs PostgreSQL,
 // one disk rots, snapshots and backups are made and expire, and copies are rebuilt. The nodes have
-// little memory, and two of their disks have a fast part. From time to time, all nodes are
-// overloaded, or a hostile tenant uses another export.
+// little memory, and two of their disks have a fast part. From time to time, the volume is
+// full, all nodes are overloaded, or a hostile tenant uses another export.
 func TestEndurance(t *testing.T) {
 	l := ForTest(t)
 	cluster, guests := startClusterOf(t, l,
@@ -77,6 +77,7 @@ func TestEndurance(t *testing.T) {
 		command(t, awaitHealthy(t, cluster), "volume", "check", clusterVolume, "--repair", "--wrong", rebuilt.Name,
 			"--discard")
 		trial.done["rebuilds"]++
+		trial.fillVolume()
 
 		// An overload lengthens the election timeout for two minutes, during which short faults
 		// cause no failover. Most rounds should come outside of that time.
@@ -112,6 +113,18 @@ func TestEndurance(t *testing.T) {
 		made["snapshots"], made["backups"], trial.done["rebuilds"],
 		trial.done[string(LossKill)]+trial.done["all killed"], len(trial.full), trial.done["flipped bits"],
 		trial.done["overloads"], trial.done["tenants"])
+}
+
+// fillVolume leaves the volume without any room for a while, by lowering its size.
+func (x *chaos) fillVolume() {
+	x.logf("the volume is over its size")
+	x.done["full volumes"]++
+	began := time.Now()
+
+	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "1MiB")
+	time.Sleep(15 * time.Second) // for a snapshot, and for the database to write to its blocks
+	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "0")
+	x.full = append(x.full, fullDiskInterval{start: began, end: time.Now().Add(chaosFullGrace)})
 }
 
 // keepCopying takes snapshots and backups until stop is called, which counts those that succeeded.
@@ -171,11 +184,8 @@ func startDatabase(t *testing.T, guest *Guest) *database {
 
 	db := &database{t: t, g: guest, as: "setpriv --reuid 65534 --regid 65534 --clear-groups " + programs[0] + "/"}
 
-	// Without the option sync, Linux drops a cached page that the full volume has refused, and
-	// reports that at a later write. PostgreSQL repeats only the later write, and so loses the page
-	// through no fault of the server.
 	sh(t, guest,
-		"mount -t nfs -o vers=4.2,sync "+clusterAddr+
+		"mount -t nfs -o vers=4.2 "+clusterAddr+
 			":/data /mnt; chmod 1777 /tmp; cd /tmp; mkdir /mnt/pg; chown 65534 /mnt/pg; "+
 			db.as+"initdb --no-sync --data-checksums -A trust -D /mnt/pg; "+db.start("/mnt/pg")+"; "+db.as+
 			"pgbench -h /tmp -i -q -s 2 postgres")

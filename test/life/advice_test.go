@@ -119,6 +119,13 @@ func (a *advisor) follow(status *api.Status, alert *api.Alert) {
 		a.fencingBroken = false
 	}
 
+	// The advice leaves the new size to the administrator.
+	for _, v := range a.volumes {
+		if alert.Code == "size-limit" && alert.Volume == v.name {
+			a.resize(v, ampleSize)
+		}
+	}
+
 	for _, next := range alert.Steps {
 		if a.holds(next.If, alert, &next, time.Since(a.firstSeen[key])) && len(next.Placeholders) == 0 {
 			a.take(&next)

@@ -21,7 +21,7 @@ func returning(file, header, results string) edit {
 // bugs are faults that prove that the rules can fail. They are compiled in only by
 // TestBugsAreFound, so the product has no switches for them.
 var bugs = map[string][]edit{
-	// Releases 1.0 and 1.1 had these four faults.
+	// Releases 1.0 and 1.1 had the faults of this block.
 	"old settings": {
 		{
 			file:        "internal/server/volumeserver/settings.go",
@@ -46,6 +46,16 @@ var bugs = map[string][]edit{
 	},
 	"no relay": {
 		returning("internal/node/clustergroup/relay.go", "chooseRelayed(raft *core.Status) {", ""),
+	},
+	"one deposition is a pattern": {
+		{
+			file:        "internal/raft/core/lease.go",
+			text:        "if count >= tooManyDepositions {",
+			replacement: "if count >= tooManyDepositions || BUG {",
+		},
+	},
+	"overwrites count as growth": {
+		returning("internal/volume/txn/space.go", "OverwritesProceed() bool {", "false"),
 	},
 
 	"no advice about the network": {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 )
 
@@ -16,6 +17,7 @@ var faults = []action{
 	{name: "cut a node's power", weight: 5, do: cutPower},
 	{name: "cut the site's power", weight: 1, do: cutSitePower},
 	{name: "pause a node", weight: 3, do: pauseNode},
+	{name: "fail over after a hiccup", weight: 1, alone: true, do: failOverAfterHiccup},
 	{name: "break a link", weight: 5, do: breakLink},
 	{name: "isolate a node", weight: 2, do: isolateNode},
 	{name: "hang a system disk", weight: 6, do: hangSystemDisk},
@@ -96,6 +98,63 @@ func pauseNode(t *turn) {
 	t.say("%s# kill -STOP $(pidof holdfast); sleep %g; kill -CONT $(pidof holdfast) &", m.Name, duration.Seconds())
 	m.Pause(duration)
 	t.disturb(m, duration)
+}
+
+// failOverAfterHiccup disturbs a calm cluster once, and then measures a failover.
+func failOverAfterHiccup(t *turn) {
+	if t.layout.name != threeNodes.name || t.grown || len(t.machines) != len(t.layout.roles) {
+		return
+	}
+	t.followAdvice()
+	if slices.ContainsFunc(t.machines, func(m *machine) bool { return m.troubled }) {
+		return
+	}
+	t.sleep(time.Until(t.lastFault.Add(calmTime)))
+
+	victim := t.someNode()
+	duration := pick(t.rng, []time.Duration{300 * time.Millisecond, 2 * time.Second})
+	if t.oneIn(2) {
+		t.say("# node %s is paused for %v", victim.Name, duration)
+		victim.Pause(duration)
+		t.sleep(duration)
+	} else {
+		t.say("# the cable of node %s is pulled for %v", victim.Name, duration)
+		t.outside(func() { t.site.IsolateFor(victim.Node, duration) })
+	}
+	t.sleep(3 * time.Second)
+	t.measureFailover()
+}
+
+// calmTime is how long a cluster may take to forget earlier faults.
+const calmTime = 90 * time.Second
+
+// measureFailover freezes the first volume's leader, and fails if clients wait too long.
+func (t *turn) measureFailover() {
+	v := t.volumes[0]
+	leader, _ := t.leaders()
+	if leader == nil {
+		t.fail(ruleStatus, "%s has no leader 3s after a hiccup", v.name)
+	}
+
+	var waited time.Duration
+	t.say("# node %s freezes while a client writes", leader.Name)
+	err := t.asAuditor(v.address, v.data().path, servedTimeout, func(s session) error {
+		file, err := s.Open(s.ctx, s.Root(), "probe", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		if err != nil {
+			return err
+		}
+
+		began := time.Now()
+		leader.Pause(servedTimeout)
+		err = file.Write(s.ctx, []byte{1}, 0)
+		waited = time.Since(began)
+		return err
+	})
+	t.disturb(leader, servedTimeout)
+
+	if err != nil || waited > nodetest.FailoverLimit {
+		t.fail(ruleWait, "a client of %s waited %v for a failover (error: %v)", v.name, waited, err)
+	}
 }
 
 func breakLink(t *turn) {

@@ -93,6 +93,7 @@ type volume struct {
 	size    *setting[uint64]
 	job     *backupJob // nil if it has none
 	holder  *holder    // nil unless a client holds a lock
+	table   *table     // nil until a database has created it
 
 	// triedJob means that a command has tried to add a backup job.
 	triedJob bool

@@ -51,6 +51,8 @@ var scenarios = []scenario{
 	{"one broken link", threeNodes, oneBrokenLink, "no relay", ruleTruth},
 	{"isolated node", threeNodes, isolatedNode, "no advice about the network", ruleAdvice},
 	{"lock", threeNodes, lockAfterFailover, "locks do not conflict", ruleData},
+	{"failover after a hiccup", threeNodes, pulledCable, "one deposition is a pattern", ruleWait},
+	{"overwrite at the size limit", oneNode, reachLimit, "overwrites count as growth", ruleData},
 }
 
 var upgradedWithWitness = layout{
@@ -422,4 +424,13 @@ func lockAfterFailover(t *turn) {
 	t.say("# node %s loses its power", leader.Name)
 	t.powerOff(leader)
 	t.checkLock(t.volumes[0], servedTimeout)
+}
+
+// pulledCable is what people try first.
+func pulledCable(t *turn) {
+	leader, _ := t.leaders()
+	t.say("# the cable of node %s is pulled for 2s", leader.Name)
+	t.outside(func() { t.site.IsolateFor(leader.Node, 2*time.Second) })
+	t.sleep(3 * time.Second)
+	t.measureFailover()
 }

@@ -104,10 +104,13 @@ func cloneSnapshot(t *turn) {
 	v, e, s := t.someSnapshot(false /* own */, func(v *volume, _ *export, _ *snapshot) bool {
 		return len(v.exports) < maxExports
 	})
-	if v == nil {
-		return
+	if v != nil {
+		t.clone(v, e, s)
 	}
+}
 
+// clone makes a new export from a snapshot.
+func (t *turn) clone(v *volume, e *export, s *snapshot) {
 	guest := pick(t.rng, guestAccess)
 	path := t.newName("/e")
 	args := append([]string{"snapshot", "clone", v.name, e.path, s.name, path}, clientFlags(guest)...)

@@ -171,6 +171,7 @@ func (t *turn) checkEverything() {
 	t.checkServed("although the status says OK")
 
 	for _, v := range t.volumes {
+		t.checkTable(v, servedTimeout)
 		for _, e := range v.exports {
 			if !e.retired && !t.checkSnapshots(v, e, servedTimeout) {
 				t.fail(ruleStatus, "the snapshots of %s in %s cannot be listed, although the status says OK",

@@ -28,7 +28,8 @@ type action struct {
 // allActions returns everything that can happen in a story.
 func allActions() []action {
 	return slices.Concat(
-		volumeActions, snapshotActions, backupActions, accessActions, nodeActions, clientActions, faults, checks)
+		volumeActions, snapshotActions, backupActions, accessActions, nodeActions, clientActions, spaceActions,
+		faults, checks)
 }
 
 // actionNamed returns the action with the given name, which must exist.

@@ -112,9 +112,7 @@ func resizeVolume(t *turn) {
 	}
 
 	gibibytes := 1 + t.rng.Uint64N(9)
-	v.size.change(gibibytes<<30, func() reply {
-		return t.onVolume(v, "volume", "set", v.name, "--size", fmt.Sprint(gibibytes, "GiB"))
-	})
+	t.resize(v, gibibytes<<30)
 }
 
 // changeCopies moves a volume's copies around, or gives it a preferred node.

@@ -23,6 +23,7 @@ const (
 	ruleTruth     = "truth"
 	ruleStatus    = "status"
 	ruleAdvice    = "advice"
+	ruleWait      = "wait"
 )
 
 // A world is a cluster with all that surrounds it, and the model of what it has acknowledged.

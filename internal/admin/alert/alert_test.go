@@ -574,6 +574,11 @@ var examples = []struct {
 		lost := &api.AuditLoss{Records: 9, User: "1000", Client: "10.0.0.7"}
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAuditLoss, Node: "a", Audit: lost}}
 	}, nil, "user 1000 on 10.0.0.7 filled it"},
+	{"client-refused", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultClientRefused, Node: "a", Setting: "10.0.0.7", Detail: "its certificate is revoked"},
+		}
+	}, nil, "The cause: its certificate is revoked"},
 	{"tls-expiry", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{
 			{Kind: api.FaultTLSExpiry, Node: "a", Detail: "its TLS certificate expires on 2027-01-20"},

@@ -289,6 +289,8 @@ var rules = []Rule{
 		Message: "volume V: clients cannot write because the disk of node X is full",
 		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, " +
 			"so the volume cannot grow. Other programs may have used the space. Reading and removing go on. " +
+			"So does overwriting, until it needs space that the reserve no longer has: it then waits, " +
+			"and the severity becomes DOWN. " +
 			"Volumes on the same disks share one alert. " +
 			"It says so if the full disk is a [fast part](volumes.md#free-space-with-a-fast-part)",
 		Action: "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using " +
@@ -636,6 +638,19 @@ var rules = []Rule{
 			"The alert ends then, or a day after the last loss",
 	},
 	{
+		Code: "client-refused", Severity: api.SeverityAttention, Fault: api.FaultClientRefused, DetectedByLeader: true,
+		Text: "client $setting holds locks, but is being refused",
+		Remedy: func(_ string, _ *api.Fault) remedy {
+			return other("Restore its access, or stop the programs that use the volume there")
+		},
+		Detail:  "The cause: $detail. After 90 seconds, other clients can take an NFSv4 client's locks",
+		Message: "volume V: client X holds locks, but is being refused",
+		Meaning: "the client's Kerberos ticket or TLS certificate is no longer accepted, or no export admits it. " +
+			"It can neither renew nor release its locks. The alert ends a minute after the last refusal",
+		Action: "do what `holdfast explain` says about the cause. If the client is meant to stay out, " +
+			"run `holdfast clients release`",
+	},
+	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, DetectedByLeader: true,
 		Text: "$detail",
 		Remedy: func(name string, _ *api.Fault) remedy {
@@ -725,9 +740,11 @@ var rules = []Rule{
 			"Or [move the volume to a larger disk](../how-to/get-more-space.md)",
 	},
 	{
-		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
+		Code: codeSizeLimit, Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
 		Message: "volume V: it has used N % of its size",
-		Meaning: "files and snapshots take 90 % or more of the volume's `size`. At 100 %, clients cannot write",
+		Meaning: "files and snapshots take 90 % or more of the volume's `size`. " +
+			"At 100 %, clients can only overwrite and remove. The severity becomes DOWN if " +
+			"[overwrites have to wait](volumes.md#overwriting-on-a-full-volume)",
 		Action: "delete the snapshot that the alert names, remove files, " +
 			"or run `holdfast volume set VOLUME --size SIZE`",
 	},

@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	codeNoSpace  = "no-space"
-	codeDiskFull = "disk-full"
+	codeNoSpace   = "no-space"
+	codeDiskFull  = "disk-full"
+	codeSizeLimit = "size-limit"
 )
 
 // eachDisk builds a rule with one alert for all volumes that are short of space on the same disks.
@@ -54,6 +55,9 @@ func eachDisk(
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
 			alert = withStalledClone(alert, volumes, nodes)
+			if worst.Space.Full {
+				alert = withWaitingWrites(alert, volumes...)
+			}
 
 			if len(names) == 1 {
 				alert.Volume = names[0]
@@ -144,7 +148,7 @@ func fastPartAlert(volume *api.VolumeStatus, nodes []string) finding {
 	return alert
 }
 
-const exhaustedDetail = "The reserve is used up, so overwriting is refused too"
+const exhaustedDetail = "The reserve is used up, so clients that overwrite data have to wait"
 
 // fullNodes lists the nodes that keep a volume from growing.
 func fullNodes(volume *api.VolumeStatus) []string {
@@ -261,8 +265,37 @@ var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(fi
 		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
 		Remedy: sizeRemedy(volume),
 	}
-	found(withReclaim(alert, excess, volume))
+	alert = withReclaim(alert, excess, volume)
+	if !volume.Space.Full { // a full disk has an alert of its own
+		alert = withWaitingWrites(alert, volume)
+	}
+	found(alert)
 })
+
+// withWaitingWrites raises an alert about space to an outage if the clients of one of the volumes
+// are waiting for that space.
+func withWaitingWrites(alert finding, volumes ...*api.VolumeStatus) finding {
+	i := slices.IndexFunc(volumes, func(volume *api.VolumeStatus) bool { return volume.Space.WritesWait })
+	if i < 0 {
+		return alert
+	}
+
+	alert.Severity = api.SeverityDown
+	alert.Text += ", and writes are waiting for space"
+	space := &volumes[i].Space
+	switch {
+	case space.Exhausted:
+		// The detail says so already.
+	case space.Full:
+		alert.Detail = sentences(alert.Detail, "Overwriting data that a snapshot or a clone shares takes space, "+
+			"and has used as much of the reserve as it may")
+	default:
+		alert.Detail = sentences(alert.Detail, "Overwriting data that a snapshot or a clone shares has taken "+
+			"the volume so far beyond its size that the rest of the disk is kept for the other volumes")
+	}
+	alert.Detail += ". No write is lost, and clients can still remove files"
+	return alert
+}
 
 // sizeRemedy returns the remedy for a volume that is close to its configured size.
 func sizeRemedy(volume *api.VolumeStatus) remedy {

@@ -76,6 +76,9 @@ func (s *view) downSummary(volumes []string) string {
 	if code := s.alerts[0].Code; code == codeFull || code == codeDiskFull {
 		return "requests to " + volumesText(volumes) + " are waiting because a disk is full."
 	}
+	if s.alerts[0].Code == codeSizeLimit {
+		return "writes to " + volumesText(volumes) + " are waiting for space."
+	}
 	return "clients of " + volumesText(volumes) + " are getting no response."
 }
 

@@ -15,6 +15,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/shutdown"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -61,6 +62,8 @@ var (
 	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
 	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports",
 		right.Command)
+	// OpMissingPaths returns those of the paths at which the volume has nothing.
+	OpMissingPaths = api.Declare[Paths, []string]("POST "+Prefix+"/volumes/{volume}/missing-paths", right.Command)
 	// OpOfferBackupKey lets a new key open a job's repository too.
 	OpOfferBackupKey = api.Declare[BackupKey, api.None]("POST "+Prefix+"/volumes/{volume}/offer-backup-key",
 		right.Command)
@@ -71,6 +74,14 @@ var (
 	// Releases before 1.2 lack it.
 	OpAwaitSettings = api.Declare[SettingsRevision, api.None]("POST "+Prefix+"/volumes/{volume}/await-settings",
 		right.Command)
+	// OpWithdrawals is like OpAwaitSettings, and then returns warnings about the clients that have
+	// just lost a credential. It returns each only once. Releases before 1.2 lack it.
+	OpWithdrawals = api.Declare[SettingsRevision, []string]("POST "+Prefix+"/volumes/{volume}/withdrawals",
+		right.Command)
+	// OpShutdown returns how the node's machine depends on the cluster. If its option is true, it
+	// first records that the machine is shutting down, and asks the other nodes too. Releases
+	// before 1.2 lack it.
+	OpShutdown = api.Declare[bool, shutdown.View]("POST "+Prefix+"/shutdown", right.Command)
 	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
 	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
 )
@@ -137,6 +148,11 @@ type BlocksOptions struct {
 type ExportsChange struct {
 	Add    []string `json:"add,omitempty"`
 	Remove []string `json:"remove,omitempty"`
+}
+
+// Paths lists paths in a volume.
+type Paths struct {
+	Paths []string `json:"paths"`
 }
 
 // BackupKey describes the change of a backup job's key.

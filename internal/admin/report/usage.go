@@ -3,6 +3,7 @@ package report
 import (
 	"context"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -200,6 +201,18 @@ func (u *Usage) addSample(sample kernelSample) {
 
 	expired := func(old kernelSample) bool { return sample.at.Sub(old.at) >= api.ResourceWindow }
 	u.samples = append(slices.DeleteFunc(u.samples, expired), sample)
+}
+
+// CPUShare returns the process's share of the CPUs between the last two samples.
+func (u *Usage) CPUShare() resources.CPUShare {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	if len(u.samples) < 2 {
+		return resources.CPUShare{}
+	}
+	before, after := &u.samples[len(u.samples)-2], &u.samples[len(u.samples)-1]
+	return resources.ShareBetween(&before.CPU, &after.CPU, after.at.Sub(before.at), runtime.NumCPU())
 }
 
 // Status returns the measurements of the last api.ResourceWindow, except those of the network.

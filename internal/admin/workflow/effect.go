@@ -90,6 +90,32 @@ func (e Env) awaitWithdrawal(ctx context.Context, cmd *cluster.Command, before, 
 	e.warnUnconfirmed(ctx, after, risk)
 }
 
+// warnOfAffectedClients names the NFS clients that rely on a credential which a command has taken
+// away, and says what they must do. state is the one after the command.
+func (e Env) warnOfAffectedClients(ctx context.Context, cmd *cluster.Command, state *cluster.State) {
+	var volumes []*cluster.Volume
+	for i := range state.Volumes {
+		volume := &state.Volumes[i]
+		changesKeys := cmd.SetKeys != nil && cmd.SetKeys.Volume == volume.Spec.Name
+		endsCertificates := cmd.Revoke != nil || cmd.RemoveUser != nil || cmd.FinishRotation != nil
+		if changesKeys || (endsCertificates && volume.Spec.MentionsTLS()) {
+			volumes = append(volumes, volume)
+		}
+	}
+
+	ctx, cancel := onOwnBehalf(ctx, confirmTimeout)
+	defer cancel()
+	found := wait.Each(volumes, func(volume *cluster.Volume) []string {
+		// awaitSettings has warned about a volume that does not respond.
+		want := peerapi.SettingsRevision{Revision: volume.Revision, Count: state.Count}
+		warnings, _ := onLeader(ctx, e, peerapi.OpWithdrawals, volume.Spec.Name, want)
+		return warnings
+	})
+	for _, warning := range slices.Concat(found...) {
+		apiserver.Warn(ctx, "%s", warning)
+	}
+}
+
 // warnUnconfirmed waits briefly until all nodes have state, and warns about those that have not.
 // risk says what such a node may still do.
 func (e Env) warnUnconfirmed(ctx context.Context, state *cluster.State, risk string) {

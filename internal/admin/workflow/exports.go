@@ -117,8 +117,12 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 			return invalid("export %s: %v", set.Path, err)
 		}
 
-		schedule := set.Export.Snapshots
 		old := spec.Export(set.Path)
+		if err := checkMayRefer(ctx, old, set.Export); err != nil {
+			return err
+		}
+
+		schedule := set.Export.Snapshots
 		scheduleChanges := old == nil || old.Snapshots != schedule
 		if schedule.LockedUntil != "" && scheduleChanges {
 			if err := checkMayLock(ctx); err != nil {
@@ -157,7 +161,7 @@ func (w Volumes) commitExport(
 		// The command depends on the new export's options, such as TLS.
 		after := *before
 		after.Exports = append(slices.Clone(before.Exports), *set.Export)
-		change.Mount = after.MountCommand(set.Path)
+		change.Mount = after.MountCommand(set.Path, w.principalsOf(ctx, before.Name))
 	}
 
 	change.Warnings = w.exportWarnings(ctx, before, set)
@@ -186,7 +190,7 @@ func (w Volumes) exportWarnings(ctx context.Context, before *config.VolumeSpec, 
 	if exports, err := set.ExportsAfter(before); err == nil {
 		after := *before
 		after.Exports = exports
-		warnings = after.NestingWarnings(before)
+		warnings = append(after.NestingWarnings(before), w.volumeReferralWarnings(ctx, before, &after)...)
 	}
 
 	if set.Export != nil && extendsLock(before, *set.Export) {
@@ -365,4 +369,13 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		}
 	}
 	return nil
+}
+
+// principalsOf returns the principals in a volume's keytab, or "" if it has none or is unknown.
+func (w Volumes) principalsOf(ctx context.Context, name string) string {
+	state, err := w.Cluster.State(ctx)
+	if err != nil || state.Volume(name) == nil {
+		return ""
+	}
+	return state.Volume(name).Keys.Keytab.Public
 }

@@ -269,7 +269,8 @@ func foreignSecrets(state *cluster.State) []string {
 		volume := &state.Volumes[i]
 		of := " of volume " + volume.Spec.Name
 		if volume.Keys.Keytab.Public != "" {
-			secrets = append(secrets, "the keytab"+of+" (add `--remove keytab`, or its old keys stay valid)")
+			secrets = append(secrets, "the keytab"+of+" (add `--remove keytab`, or its old keys stay valid; "+
+				"each client must then restart rpc-gssd, and each user run kinit)")
 		}
 		if volume.Keys.Certificate.Public != "" {
 			secrets = append(secrets, "the TLS key"+of)

@@ -86,7 +86,9 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 }
 
 func describeVolume(volume *cluster.Volume, status *api.Status) api.Volume {
-	mounts := namesOf(volume.Spec.Exports, func(e config.Export) string { return volume.Spec.MountCommand(e.Path) })
+	mounts := namesOf(volume.Spec.Exports, func(e config.Export) string {
+		return volume.Spec.MountCommand(e.Path, volume.Keys.Keytab.Public)
+	})
 	return api.Volume{Spec: volume.Spec, ID: volume.ID, Status: status.Volume(volume.Spec.Name), Mounts: mounts}
 }
 
@@ -118,6 +120,7 @@ func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Cha
 	err := w.addVolume(ctx, &request, &change)
 
 	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil /* old */)...)
+	change.Warnings = append(change.Warnings, w.volumeReferralWarnings(ctx, nil /* before */, &request.Spec)...)
 
 	// Compared with an empty volume, every lock is new.
 	if err == nil && extendsLock(new(config.VolumeSpec), request.Spec.Exports...) {
@@ -440,8 +443,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	}
 
 	warnings, err := w.checkServe(ctx, force, moved...)
-	warnings = append(warnings, next.Warnings(old)...)
-	change.Warnings = warnings
+	change.Warnings = slices.Concat(warnings, next.Warnings(old), w.referralWarnings(ctx, old, next))
 	return change, err
 }
 

@@ -118,6 +118,7 @@ func (r *runner) Lead(ctx context.Context) {
 		ID:          VolumeID(state, vol),
 		Cluster:     state.Name,
 		Log:         r.replica.Log,
+		Headroom:    r.replica.Space.Headroom,
 		Admit: func(dir string, bytes int) error {
 			return r.replica.Space.Guard().AdmitIn(dir, bytes)
 		},

@@ -5,7 +5,8 @@
 // The jobs run on the volume's leader, and have no state of their own. A new leader finds out where
 // to continue from the volume's snapshots, each of which names the job that owns it, and from the
 // other side: a repository's catalog, or the cursor of the mirror's transfer. A job deletes a
-// snapshot only after the other side has confirmed a newer one.
+// snapshot only after the other side has confirmed a newer one, except that a backup job gives up
+// its snapshots when clients need the space (yieldSpace).
 //
 // Which side of a mirror is writable is part of the volume's state, not of the configuration. The
 // writable side sends, and only a read-only side accepts changes, so a source that returns after
@@ -114,6 +115,8 @@ type Config struct {
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
 	Admit func(dir string, bytes int) error
+	// Headroom, if not nil, is feature.Space.Headroom.
+	Headroom func() (bytes uint64, writesWait bool)
 	// Note records an event in the name of the context's caller.
 	Note func(ctx context.Context, text string)
 	// Warn records an event about damage or loss.
@@ -162,6 +165,12 @@ func (js *Jobs) Run() {
 	defer daily.Stop()
 	abandoned := time.After(fileScratchLife)
 	defer js.reconcile(&config.VolumeSpec{}) // stops all jobs
+
+	var yielding sync.WaitGroup
+	defer yielding.Wait()
+	if js.Headroom != nil {
+		wait.Go(js.ctx, &yielding, js.yieldSpace)
+	}
 
 	// After a failure, orphans are looked for again when retryDrop fires.
 	var retryDrop <-chan time.Time

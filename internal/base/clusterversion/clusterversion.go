@@ -128,3 +128,11 @@ const CommandCredentials = release12
 
 // RelayedClusterLog lets the messages of the cluster's Raft group pass through a third node.
 const RelayedClusterLog = release12
+
+// OverwritesProceed never refuses an overwrite for lack of space, and makes removals wait if they
+// copy for snapshots faster than a full disk gets the originals back.
+const OverwritesProceed = release12
+
+// LimitedRefusals leaves the audit records of all refused requests to the leader, which limits
+// their rate.
+const LimitedRefusals = release12

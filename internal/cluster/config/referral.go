@@ -108,6 +108,53 @@ func CheckReferrals(volumes []*VolumeSpec) error {
 	return nil
 }
 
+// Link is a referral from one volume of the cluster to a place within an export of another, or of
+// the same.
+type Link struct {
+	Volume   string
+	Referral *Export
+	// Export is the innermost export that contains the referral's target.
+	Export *Export
+}
+
+// Links returns the referrals that lead into an export of one of the cluster's volumes.
+func (s *Spec) Links() (links []Link) {
+	cache := sortedExportsCache{}
+	for i := range s.Volumes {
+		volume := &s.Volumes[i]
+		for j := range volume.Exports {
+			referral := &volume.Exports[j]
+			name, path := referral.Target()
+			if name == "" || s.Volume(name) == nil {
+				continue
+			}
+			if export := innermost(cache.of(s.Volume(name)), path); export != nil {
+				links = append(links, Link{Volume: volume.Name, Referral: referral, Export: export})
+			}
+		}
+	}
+	return links
+}
+
+func (l Link) String() string {
+	return fmt.Sprintf("%s in volume %s refers to %s", l.Referral.Path, l.Volume, l.Referral.Refer)
+}
+
+// AdmitsNone reports whether the export is certain to refuse every client of the referral.
+func (l Link) AdmitsNone() bool {
+	for _, referred := range l.Referral.Clients {
+		for _, admitted := range l.Export.Clients {
+			// An invalid match, which validation refuses, excludes nothing.
+			a, _ := exportfs.ParseMatch(referred.Match)
+			b, _ := exportfs.ParseMatch(admitted.Match)
+			if !a.Excludes(b) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
 // CanFollow reports whether clients can follow one referral of v, given all volumes.
 func (v *VolumeSpec) CanFollow(referral *Export, volumes []*VolumeSpec) bool {
 	return v.checkFollowable(referral, volumes, sortedExportsCache{}) == nil

@@ -2,6 +2,8 @@ package gateway
 
 import (
 	"cmp"
+	"errors"
+	"time"
 
 	"holdfast/internal/base/invariants"
 	"holdfast/internal/nfs/nfs3"
@@ -22,6 +24,9 @@ type Budget struct {
 	txn.Room
 	// LogEnd is the position (volume.Footprint.Logged) up to which entries may be proposed.
 	LogEnd uint64
+	// OverwriteEnd is the usage from which overwrites wait if they need space, although Room.Brim
+	// would admit them. 0 means no limit.
+	OverwriteEnd uint64
 }
 
 // Entries of up to smallBytes, such as removals, opens and locks, may go smallAllowance beyond the
@@ -77,35 +82,82 @@ func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 }
 
 // placeWriteData decides where the data of a WRITE goes: into a pack, nowhere because the WRITE
-// will be refused, or else into the entry. On a full disk data is overwritten in place, because a
+// cannot succeed, or else into the entry. On a full disk data is overwritten in place, because a
 // pack frees the old space only later. packed and omitted are the parts of the call's arguments for
-// the first two cases, and at most one of them is set.
-func (g *Gateway) placeWriteData(req *Request, room txn.Room) (packed, omitted volume.Span) {
+// the first two cases, and at most one of them is set. The error is ErrLacksSpace if the WRITE is
+// not to be proposed at all.
+func (g *Gateway) placeWriteData(req *Request, budget *Budget) (packed, omitted volume.Span, err error) {
 	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
 	// Most calls are short, and are spared the decoding.
-	mayPack := !room.Full && len(req.Call.Args) >= int(minPackBytes)
-	mayOmit := room.Full
-	if !mayPack && !mayOmit {
-		return volume.Span{}, volume.Span{}
+	mayPack := !budget.Full && len(req.Call.Args) >= int(minPackBytes)
+	mayFail := budget.Full || g.nearsOverwriteEnd(req, budget)
+	if !mayPack && !mayFail {
+		return volume.Span{}, volume.Span{}, nil
 	}
 
 	// The call is of NFSv4 or of NFSv3, so at most one of these is set.
 	bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&req.Call))
+	outlook := volume.WriteProceeds
+	if mayFail && req.isWrite() {
+		outlook = g.foreseeWrite(req, budget)
+	}
+
 	switch {
+	case outlook == volume.WriteWaits && !req.mustLog:
+		return volume.Span{}, volume.Span{}, g.delayWrite(req)
+	case outlook == volume.WriteWaits, outlook == volume.WriteGrows && budget.Full:
+		omitted = bulk
 	case mayPack && bulk.Len >= minPackBytes:
 		packed = bulk
-	case mayOmit && bulk.Len > 0 && g.refusesWrite(req, room):
-		omitted = bulk
 	}
-	return packed, omitted
+	return packed, omitted, nil
 }
 
-// refusesWrite reports whether a WRITE to full disks will be refused. Until they are exhausted,
-// they still accept a WRITE that only overwrites data in place.
-func (g *Gateway) refusesWrite(req *Request, room txn.Room) bool {
-	if room.Exhausted {
-		return true
+// nearsOverwriteEnd reports whether a request could take the volume beyond Budget.OverwriteEnd.
+func (g *Gateway) nearsOverwriteEnd(req *Request, budget *Budget) bool {
+	if budget.OverwriteEnd == 0 {
+		return false
 	}
+	used, _ := g.cfg.Volume.Usage()
+	return !txn.Within(budget.OverwriteEnd, used, uint64(len(req.Call.Args)))
+}
+
+// isWrite reports whether the request's main operation is a WRITE.
+func (r *Request) isWrite() bool { return r.compound.IsWrite() || nfs3.IsWrite(&r.Call) }
+
+// foreseeWrite returns what would become of a WRITE if it were applied now.
+func (g *Gateway) foreseeWrite(req *Request, budget *Budget) volume.WriteOutlook {
 	previewer, ok := req.program.(volume.Previewer)
-	return ok && g.cfg.Volume.WriteGrows(previewer, &req.Request)
+	if !ok {
+		return volume.WriteProceeds
+	}
+
+	room := budget.Room
+	room.Brim = cmp.Or(budget.OverwriteEnd, room.Brim)
+	return g.cfg.Volume.ForeseeWrite(previewer, &req.Request, room)
+}
+
+// ErrLacksSpace is returned by Propose for an overwrite that must wait for space. The caller passes
+// the request to Read instead, whose reply asks the client to send it again.
+//
+// The wait is the client's, because requests that wait in the server take the memory and the slots
+// that the client needs to remove files. And the reply bypasses the log, because the client may ask
+// again for hours while the log has no room to spare.
+var ErrLacksSpace = errors.New("gateway: the write must wait for space")
+
+// delayWrite prepares a request for Read, and returns ErrLacksSpace.
+func (g *Gateway) delayWrite(req *Request) error {
+	req.Bypass = true
+	req.LacksSpace = true
+	g.writeDelayedNS.Store(g.cfg.Clock.MonotonicNS())
+	return ErrLacksSpace
+}
+
+// retryTime exceeds the longest pause of a Linux client before it repeats a delayed request.
+const retryTime = 20 * time.Second
+
+// DelaysWrites reports whether a client's overwrite has recently had to wait for space.
+func (g *Gateway) DelaysWrites() bool {
+	delayed := g.writeDelayedNS.Load()
+	return delayed != 0 && g.cfg.Clock.MonotonicNS()-delayed < int64(retryTime)
 }

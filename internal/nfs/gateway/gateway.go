@@ -241,6 +241,7 @@ type Gateway struct {
 	mu              sync.Mutex
 	waiters         map[uint64]waiter // by proposal number
 	reservedBytes   atomic.Int64      // the bytes of entries that are not applied yet; see reserve
+	writeDelayedNS  atomic.Int64      // the monotonic time of the last ErrLacksSpace, or 0
 
 	unflushedConns []queuer // connections with unflushed replies; owned by Applied
 }
@@ -330,6 +331,8 @@ type Request struct {
 	// at the end of translatedBuf, which Propose then uses in place of the caller's buffer.
 	Inherited     bool
 	translatedBuf []byte
+	// mustLog is set if Read cannot answer the request, whatever it is.
+	mustLog bool
 	// compound has only Notes unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
@@ -457,8 +460,7 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	}
 	// A client whose lease has expired is reinstated through the log.
 	if current := g.current.Load(); current != nil && current.leader.FromCourtesyClient(&req.compound) {
-		req.Mutates = true
-		req.Bypass = false
+		req.requireLog()
 	}
 
 	g.ResolveIDs(req)
@@ -701,6 +703,13 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		return nil
 	}
 
+	if req.LacksSpace && !req.compound.InSession() {
+		// There is no slot whose reply must be recorded.
+		postponed, err := g.Postpone(req)
+		reply.Raw(postponed)
+		return err
+	}
+
 	if addressed, ok := conn.(addressedConn); ok {
 		req.ServerAddr = addressed.LocalAddr().Addr()
 	}
@@ -716,8 +725,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 
 	if req.NeedsLog {
 		reply.Truncate(start)
-		req.Mutates = true
-		req.Bypass = false
+		req.requireLog()
 		return ErrNeedsLog
 	}
 	if damage != nil {
@@ -735,6 +743,14 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	req.compound.Release()
 	g.reportRead(req, reply.Bytes()[start:])
 	return nil
+}
+
+// requireLog makes a request go through the log.
+func (r *Request) requireLog() {
+	r.Mutates = true
+	r.Bypass = false
+	r.LacksSpace = false
+	r.mustLog = true
 }
 
 // reportRead passes on the audit records of a request that Read has answered, and the reason if the
@@ -770,7 +786,11 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 // called.
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	budget := g.cfg.Budget()
-	packed, omitted := g.placeWriteData(req, budget.Room)
+	packed, omitted, err := g.placeWriteData(req, &budget)
+	if err != nil {
+		return err
+	}
+
 	// The entry of a COPY also holds data, which admit adds later.
 	copyBytes := req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
 	size := len(req.Call.Args) - int(omitted.Len) + copyBytes

@@ -4,6 +4,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -118,4 +119,9 @@ func peekTruncates(d *xdr.Decoder) bool {
 		}
 	}
 	return d.Bool()
+}
+
+// IsWrite reports whether a call is NFSPROC3_WRITE.
+func IsWrite(call *rpc.Call) bool {
+	return isProcedure(call, procWrite)
 }

@@ -138,10 +138,14 @@ func (c *call) write() bool {
 	// An empty WRITE must not change the mtime.
 	after := obj.inode
 	if len(data) > 0 {
+		var written int
 		var errno nfsstatus.Status
-		after, errno = c.tx.Files.Write(&obj.cred, obj.inode, offset, data)
+		after, written, errno = c.tx.Files.WriteSome(&obj.cred, obj.inode, offset, data)
 		if errno != nfsstatus.OK {
 			return c.failWcc(statusOf(errno), &obj)
+		}
+		if written < len(data) {
+			count = uint32(written)
 		}
 	}
 

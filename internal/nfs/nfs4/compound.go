@@ -318,6 +318,9 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	}
 
 	if info.flags&opMutates != 0 {
+		if c.req.LacksSpace {
+			return c.delayWrite(op)
+		}
 		// Outside apply, only an OPEN or a CLOSE that bypasses the log may go on.
 		if c.tx.ReadOnly() && !c.bypass.active() {
 			return c.deferToLog()

@@ -169,13 +169,15 @@ func opWrite(c *compound) nfsstatus.Status {
 
 	// Beyond maxwrite the write is short, and the client sends the rest again.
 	data := c.args.data[:min(len(c.args.data), MaxIOBytes)]
+	written := 0
 	if len(data) > 0 {
-		if _, status := c.tx.Files.Write(c.cred(c.cur.rule), inode, c.args.offset, data); status != nfsstatus.OK {
+		_, written, status = c.tx.Files.WriteSome(c.cred(c.cur.rule), inode, c.args.offset, data)
+		if status != nfsstatus.OK {
 			return status
 		}
 	}
 
-	c.reply.Uint32(uint32(len(data)))
+	c.reply.Uint32(uint32(written))
 	c.reply.Uint32(fileSync)
 	c.reply.Fixed(writeVerifier[:])
 	return nfsstatus.OK

@@ -310,6 +310,9 @@ func (s *Summary) isPlainWrite() bool {
 	return true
 }
 
+// IsWrite reports whether the compound's main operation is a WRITE.
+func (s *Summary) IsWrite() bool { return s.Operation == opnumWrite }
+
 // InSession reports whether the compound starts with SEQUENCE.
 func (s *Summary) InSession() bool { return s.first.op == opnumSequence }
 

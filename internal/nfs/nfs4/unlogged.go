@@ -434,6 +434,18 @@ func (c *compound) deferToLog() nfsstatus.Status {
 	return nfsstatus.ErrDelay
 }
 
+// delayWrite ends a compound with volume.Request.LacksSpace at its first mutating operation. The
+// WRITE itself gets NFS4ERR_DELAY, not the SEQUENCE before it. Linux would otherwise keep the slot
+// while it waits, and have none left for the REMOVE that frees the space.
+func (c *compound) delayWrite(op uint32) nfsstatus.Status {
+	if op != opnumWrite || !c.bypass.active() {
+		return c.deferToLog()
+	}
+
+	c.bypass.claimSlot() // end sees to a duplicate
+	return nfsstatus.ErrDelay
+}
+
 // open grants an open that has passed all checks of the file system.
 func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID, nfsstatus.Status) {
 	c := b.c

@@ -217,6 +217,10 @@ func (s *Server) propose(req *Request, driver Driver) gateway.Wait {
 	switch {
 	case err == nil:
 		return gateway.Finished
+	case errors.Is(err, gateway.ErrLacksSpace):
+		// Propose has set Bypass, so admit now directs the request to the local state.
+		req.stage = admitting
+		return gateway.Proceed
 	case errors.Is(err, replica.ErrTooLarge):
 		// The log will never accept the request.
 		driver.Conn().Reset()

@@ -163,14 +163,14 @@ func (c *Collector) Add(records []schema.AuditRecord) {
 }
 
 // AddApplied is like Add for a request that went through the Raft log. Apply has already stored its
-// records, except for the opens that the request only implies, so only those are collected.
+// records, except for refusals and implied opens, so only those are collected.
 func (c *Collector) AddApplied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	for i := range records {
 		record := &records[i]
-		if record.Implied {
+		if record.Collected {
 			c.admit(record)
 		} else {
 			c.rememberOpen(record)

@@ -21,6 +21,9 @@ const (
 	// ceilingSlack lets the last write pass the reserve, so that a volume that refuses growth is
 	// also reported as full.
 	ceilingSlack = 2 << 20
+	// removalTrickle is what removals may copy for snapshots between two checks, however full the
+	// disk is. Compactions free the originals much faster than that.
+	removalTrickle = 256 << 10
 	// floorGrace is how long a disk may be below its floor before it counts as exhausted. The space
 	// that a compaction frees comes back with a delay.
 	floorGrace = 3 * time.Second
@@ -221,6 +224,7 @@ func (a *Account) Idle() bool { return a.idle.Load() }
 
 // needs holds the sums over all replicas on a disk, in bytes.
 type needs struct {
+	replicas    int
 	growingLogs int64  // those whose logs are growing
 	logBytes    int64  // what those logs have now
 	floor       uint64 // for the next checkpoint of each replica, and for one compaction
@@ -256,7 +260,7 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 		d.tenants = append(d.tenants, own)
 	}
 
-	var need needs
+	need := needs{replicas: len(d.tenants)}
 	var flushes, compaction, logsAndRemovals uint64
 	for _, tenant := range d.tenants {
 		// Idle replicas keep the smallest log, so they take no part in sharing the space for logs.
@@ -364,6 +368,7 @@ func (a *Account) measure(now time.Time, load *Load, reserve uint64) (allowance,
 	both.logShare = min(both.logShare, fast.logShare)
 	both.credit = min(both.credit, fast.credit)
 	both.space.Exhausted = both.space.Exhausted || fast.space.Exhausted
+	both.space.RemovalEnd = fast.space.RemovalEnd
 	both.space.Fast = peerreport.FastSpace{
 		Free:     fast.space.Free,
 		Total:    fast.space.Total,
@@ -381,7 +386,7 @@ func (a *Account) measure(now time.Time, load *Load, reserve uint64) (allowance,
 func (t *tenant) allow(now time.Time, load Load, usage Usage, reserve uint64) allowance {
 	need := t.disk.record(t, load, usage.Free, reserve)
 	space := t.assess(now, usage, need)
-	t.limitGrowth(now, &space, load.Used, need)
+	t.limitGrowth(now, &space, &load, need)
 
 	// The growing logs divide half of the spare space equally, so they shrink as the disk fills.
 	// The spare space includes what they occupy now. It also includes an eighth of the reserve, or
@@ -397,11 +402,12 @@ func (t *tenant) allow(now time.Time, load Load, usage Usage, reserve uint64) al
 // means that it cannot even take overwrites.
 func (t *tenant) assess(now time.Time, usage Usage, need needs) peerreport.Space {
 	space := peerreport.Space{
-		Free:     usage.Free,
-		Total:    usage.Total,
-		Files:    usage.Inodes.Free,
-		AllFiles: usage.Inodes.Total,
-		Reserve:  need.reserve,
+		Free:         usage.Free,
+		Total:        usage.Total,
+		Files:        usage.Inodes.Free,
+		AllFiles:     usage.Inodes.Total,
+		Reserve:      need.reserve,
+		HasNeighbors: need.replicas > 1,
 	}
 
 	// Ballast that has been released must be recreated, so its space is not for growth.
@@ -427,18 +433,31 @@ func (t *tenant) assess(now time.Time, usage Usage, need needs) peerreport.Space
 	return space
 }
 
-// limitGrowth sets a report's limits on the volume's usage: Ceiling for growth, Brim for removals
-// and rollbacks, and Share for what is safe from other volumes (see txn.Room). used is the volume's
-// usage now.
-func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, used uint64, need needs) {
+// limitGrowth sets a report's limits: Ceiling for growth, Brim for overwrites, removals and
+// rollbacks, Share for what is safe from other volumes, and RemovalEnd (see txn.Room).
+func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, load *Load, need needs) {
 	// usageLeaving returns the usage at which the given bytes are left free. It is at least 1,
 	// because 0 means no limit.
+	used := load.Used
 	free := space.Free - min(space.Free, need.unwritten)
 	usageLeaving := func(bytes uint64) uint64 { return max(used+free, bytes+1) - bytes }
 
-	// Removals may use a part of the reserve, but stay clear of the floor.
+	// Overwrites and removals may use a part of the reserve, but stay clear of the floor.
 	brimMargin := min((need.reserve-need.floor)/2, 8*KeptFree)
-	space.Brim = usageLeaving(need.floor + brimMargin)
+	freeAtBrim := need.floor + brimMargin
+	space.Brim = usageLeaving(freeAtBrim)
+
+	// Replacing a file's shared blocks can take an inode, so half of the reserved ones are a brim
+	// too.
+	inodes := Inodes{Free: space.Files, Total: space.AllFiles}
+	if !inodes.Enough(inodes.Reserved() / 2) {
+		space.Brim = min(space.Brim, max(used, 1))
+	}
+
+	// The garbage that one volume's removals leave must not reach the brim, where the overwrites of
+	// all volumes on the disk would wait.
+	freeAtRemovalEnd := (need.reserve + freeAtBrim) / 2
+	space.RemovalEnd = load.Admitted + max(free-min(free, freeAtRemovalEnd), removalTrickle)
 
 	// The slack lets the last write pass the reserve, so that a volume that refuses growth is also
 	// reported as full.

@@ -49,6 +49,8 @@ type Verdict struct {
 	// LeastFast is zero if no replica has one.
 	LeastFast NodeSpace
 	ShortFast []NodeSpace
+
+	hasNeighbors bool // other volumes use one of the disks
 }
 
 // Available returns the bytes by which the volume can grow.
@@ -149,12 +151,18 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 		// add takes no LogEnd from an exhausted replica, so there may be none yet.
 		verdict.LogEnd = cmp.Or(verdict.LogEnd, own.LogEnd)
 	}
+
+	// Overwriting shared blocks can take a volume beyond its size, and many times so if a user
+	// makes clones for the purpose. It leaves half of the space beyond its size to its neighbors.
+	if size := footprint.Limit; verdict.hasNeighbors && size > 0 && size < verdict.Brim {
+		verdict.OverwriteEnd = size + (verdict.Brim-size)/2
+	}
 	return verdict
 }
 
 // add lowers the verdict to what a replica has room for. footprint is the leader's current state.
-// If paced is set, the replica also lowers LogEnd and Share, the limits that make clients wait for
-// the replica instead of failing their requests.
+// If paced is set, the replica also lowers LogEnd, Share and RemovalEnd, the limits that make
+// clients wait for the replica instead of failing their requests.
 func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool) {
 	atCeiling := replica.Ceiling != 0 && replica.Ceiling <= footprint.Used
 	if replica.Below || atCeiling {
@@ -175,6 +183,10 @@ func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool)
 
 	v.Ceiling = lowerLimit(v.Ceiling, replica.Ceiling)
 	v.Brim = lowerLimit(v.Brim, replica.Brim)
+	v.hasNeighbors = v.hasNeighbors || replica.HasNeighbors
+	if paced && replica.RemovalEnd != 0 { // earlier releases report none
+		v.RemovalEnd = lowerLimit(v.RemovalEnd, replica.RemovalEnd)
+	}
 	if paced && !replica.Exhausted {
 		v.LogEnd = lowerLimit(v.LogEnd, replica.LogEnd)
 		v.Share = lowerLimit(v.Share, replica.Share)

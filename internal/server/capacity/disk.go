@@ -5,6 +5,7 @@
 //
 //	above the reserve   everything. Growth is counted exactly, by the volume's usage
 //	below the reserve   overwriting and removing, at the pace of checkpoints and compactions
+//	below the brim      the same, but overwrites wait if they must replace shared blocks
 //	below the floor     removing
 //
 // The floor is what checkpoints and compactions need to free space. The reserve is a setting, but

@@ -103,6 +103,9 @@ type Space interface {
 	BelowReserve() bool
 	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
 	Lacks() uint64
+	// Headroom returns the bytes by which clients can still make the volume grow. writesWait means
+	// that their overwrites are waiting for space, because snapshots or clones share the blocks.
+	Headroom() (bytes uint64, writesWait bool)
 	// Guard returns a guard that keeps a feature's own files from filling this replica's disk.
 	Guard() *capacity.Guard
 }

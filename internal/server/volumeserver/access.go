@@ -21,9 +21,10 @@ import (
 // access holds the tables that determine a client's rights.
 type access struct {
 	environment
-	exports  *export.Table
-	groups   *idmap.Table
-	refusals mountRefusals
+	exports     *export.Table
+	groups      *idmap.Table
+	refusals    mountRefusals
+	credentials credentialUse
 	// readOnly maps an export's ID to whether no client may change its files.
 	readOnly atomic.Pointer[map[uint32]bool]
 	// opensAudited holds the IDs of the exports whose opens the audit log records.

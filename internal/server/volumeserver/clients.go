@@ -324,9 +324,12 @@ func findClients(all []state.ClientView, which string) ([]state.ClientView, erro
 }
 
 // clientAddr returns a client's IP address, stripping the port that is recorded for NFSv4 clients.
-func clientAddr(client *state.ClientView) netip.Addr {
-	addr, _ := netip.ParseAddr(client.Addr)
-	if withPort, err := netip.ParseAddrPort(client.Addr); err == nil {
+func clientAddr(client *state.ClientView) netip.Addr { return parseClientAddr(client.Addr) }
+
+// parseClientAddr is clientAddr for the text of an address.
+func parseClientAddr(text string) netip.Addr {
+	addr, _ := netip.ParseAddr(text)
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
 		addr = withPort.Addr()
 	}
 	return addr.Unmap().WithZone("")

@@ -133,7 +133,10 @@ func (cs *connections) record(c *clientConn) error {
 
 	err := c.Err()
 	if err == nil {
-		err = cs.gate.RecordConn(c.RemoteAddr(), leave)
+		err = cs.gate.RecordConn(c.RemoteAddr(), func() {
+			address.ExpectTickle(c.NetConn())
+			leave()
+		})
 	}
 	if err != nil {
 		leave()

@@ -81,3 +81,12 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 	traits.Referral = want.Referral(state.VolumeSpec)
 	return "", have.Quota.Equal(&limits) && have.Traits == traits
 }
+
+// missingPaths implements peerapi.OpMissingPaths.
+func (s *Server) missingPaths(ctx context.Context, asked peerapi.Paths) (missing []string, err error) {
+	err = s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
+		missing = slices.DeleteFunc(slices.Clone(asked.Paths), func(path string) bool { return v.InodeAt(path) != 0 })
+		return nil
+	})
+	return missing, err
+}

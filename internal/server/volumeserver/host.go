@@ -31,6 +31,7 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/resources"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
@@ -101,6 +102,8 @@ type Config struct {
 	Caches                  *Caches
 	Metrics                 *metrics.Clients
 	Meters                  *activity.Recorder
+	// CPUShare, if not nil, says how much CPU the node has. It must not block.
+	CPUShare func() resources.CPUShare
 	// Volumes is the number of volumes on this node, which share the context's memory.Plan.
 	Volumes int
 	// CheckpointBytes, RetainBytes and RetainMaxBytes are passed to replica.Config.

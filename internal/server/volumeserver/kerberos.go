@@ -52,6 +52,7 @@ func (k *kerberos) configure(settings *cluster.Settings) {
 		k.problems.SetResult(api.FaultNotInEffect, "the keytab", err)
 		k.unreadable = err != nil
 		k.server.SetKeytab(keytab)
+		k.access.credentials.noteKeytab(keytab)
 		k.sealedKeytab = vol.Keys.Keytab.Sealed
 	}
 }
@@ -80,6 +81,9 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 	client := req.conn.RemoteAddr()
 	if outcome.Err != nil {
 		k.logRefusal(client, outcome.Err)
+	}
+	if outcome.Established != nil {
+		k.access.credentials.noteTicket(client.Addr(), outcome.Established)
 	}
 	if outcome.Stale && k.access.mayAdmit(client.Addr()) {
 		// The client will repeat the call with a new context, and perhaps with another XID. The
@@ -130,6 +134,7 @@ func (k *kerberos) identify(req *request) gateway.Wait {
 // logRefusal logs a request that failed verification, with the likely remedy.
 func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	var remedy string
+	refusesMachine := true // and not just one user or request
 	_, skewed := errors.AsType[*krb5.SkewError](err)
 	switch {
 	case skewed:
@@ -137,15 +142,22 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	case errors.Is(err, gss.ErrNoKeytab):
 		remedy = "if it is to use Kerberos, run `holdfast volume keys set`"
 	case errors.Is(err, krb5.ErrNoKey):
-		remedy = "compare `holdfast volume keys show` with `kvno` on the client"
+		remedy = "its ticket is for a key that the volume lacks: run `systemctl restart rpc-gssd` and `kinit` there, " +
+			"or compare `holdfast volume keys show` with `kvno`"
 	case errors.Is(err, krb5.ErrExpired):
 		remedy = "the user needs a new ticket (`kinit`)"
+		refusesMachine = false
 	case errors.Is(err, gss.ErrReplay):
 		remedy = "if this recurs, look for an attacker on the network"
+		refusesMachine = false
 	default:
 		remedy = "the client is faulty, or the request was changed on its way"
+		refusesMachine = false
 	}
 
+	if refusesMachine {
+		k.access.credentials.noteRefusal(client.Addr(), "Kerberos has failed; "+remedy, false /* routine */)
+	}
 	if k.access.refusals.claimLogLine(refusal{addr: client.Addr(), reason: remedy}, time.Now()) {
 		k.log.Info("a Kerberos request was refused: "+remedy, "client", client, "err", err)
 	}

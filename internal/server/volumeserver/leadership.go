@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
@@ -280,8 +281,16 @@ func (ld *leadership) ReleaseAddress() { ld.listeners.release() }
 
 // ResetConns implements serving.Host. The next Raft event does not wait for the sockets.
 func (ld *leadership) ResetConns() {
+	conns := ld.conns.server.Conns()
 	closeSockets := ld.conns.server.AbandonConns(true /* reset */)
-	ld.work.Go(closeSockets)
+	ld.work.Go(func() {
+		// This node tickles the clients that its successor does not know of; see
+		// connections.closed.
+		for _, conn := range conns {
+			address.ExpectTickle(conn.NetConn())
+		}
+		closeSockets()
+	})
 }
 
 // PhaseChanged implements serving.Host.

@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// maxPutOff limits how many replies putOff may be delaying at a time. Further replies are sent at
-// once.
+// maxPutOff limits how many replies replyLater may be delaying at a time. Further replies are sent
+// at once.
 const maxPutOff = 1 << 17
 
 // newLimiter returns a limiter that counts the requests that it delays, by export or by client.
@@ -91,10 +91,16 @@ func (q *requests) putOff(req *request, delay time.Duration) gateway.Wait {
 		req.conn.Close()
 		return gateway.Finished
 	}
+	q.replyLater(req, reply, delay)
+	buffers.Put(req.record.Buf)
+	return gateway.Finished
+}
+
+// replyLater sends a reply after a delay, during which the request needs no memory. It keeps reply.
+func (q *requests) replyLater(req *request, reply []byte, delay time.Duration) {
 	if req.gssRequest != nil {
 		reply = req.gssRequest.Protect(reply)
 	}
-	buffers.Put(req.record.Buf)
 
 	if q.putOffs.Add(1) > maxPutOff {
 		delay = 0
@@ -104,5 +110,4 @@ func (q *requests) putOff(req *request, delay time.Duration) gateway.Wait {
 		q.putOffs.Add(-1)
 		conn.Reply(reply)
 	})
-	return gateway.Finished
 }

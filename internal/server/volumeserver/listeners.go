@@ -297,6 +297,7 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 			l.monitor.NoteBindResult(err)
 		}
 		if err == nil {
+			address.ProtectNewConns(socket)
 			bound()
 			l.openCount.Add(1)
 			err = l.server.Serve(ctx, socket)

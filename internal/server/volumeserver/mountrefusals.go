@@ -62,19 +62,25 @@ func (r *mountRefusals) claimLogLine(key refusal, now time.Time) bool {
 	return true
 }
 
-// logFunc returns a function that logs refusals.
-func (r *mountRefusals) logFunc(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
-	return func(refused gateway.Refusal) {
-		switch {
-		case refused.Unprotected.Export != 0:
-			r.logUnprotected(log, exports, &refused)
-		case refused.Referral:
-			r.logReferral(log, &refused)
-		default:
-			r.logDenied(log, exports, &refused)
+// noteRefusal implements gateway.Config.OnRefusal.
+func (a *access) noteRefusal(refused gateway.Refusal) {
+	client := refused.Client.Addr()
+	switch {
+	case refused.Unprotected.Export != 0:
+		a.credentials.noteRefusal(client, "its mount lacks "+exportfs.Demands(refused.Unprotected)+
+			", which the export demands: mount it again with that", true /* routine */)
+		a.refusals.logUnprotected(a.log, a.exports, &refused)
+	case refused.Referral:
+		a.refusals.logReferral(a.log, &refused)
+	default:
+		if refused.Path == "" && refused.Unsupported == "" {
+			a.credentials.noteRefusal(client, unlistedReason, false /* routine */)
 		}
+		a.refusals.logDenied(a.log, a.exports, &refused)
 	}
 }
+
+const unlistedReason = "no export admits its address and port: see `holdfast export list`"
 
 // logDenied logs a client that has asked for something unsupported, or that no rule admits. If
 // several reasons apply, it logs only the first that the switch below finds.

@@ -16,7 +16,9 @@ import (
 func TestUnsupportedMountsAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		refused := new(mountRefusals).logFunc(slog.New(slog.NewTextHandler(&out, nil)), export.NewTable(nil))
+		tables := &access{exports: export.NewTable(nil)}
+		tables.log = slog.New(slog.NewTextHandler(&out, nil))
+		refused := tables.noteRefusal
 		client := netip.MustParseAddrPort("10.0.0.7:800")
 
 		for range 4 {

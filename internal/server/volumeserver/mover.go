@@ -305,6 +305,8 @@ func (mv *mover) factsOf(state *cluster.State, vol *cluster.Volume, raft *core.S
 
 	facts := placement.Gather(time.Now(), state, vol, &own, raft)
 	facts.Allowance = pace.From(mv.ctx).Allowance()
+	facts.Stalled = pace.From(mv.ctx).Stalled()
+	facts.CPU = mv.reporter.cpu()
 	facts.MarkOutdated(mv.counts.due())
 	if mv.isServing() {
 		facts.Network = mv.monitor.Observation()

@@ -260,7 +260,7 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 		Groups:          s.access.groups.Groups,
 		LookUpOwner:     s.access.groups.Owner,
 		Budget:          s.space.budget,
-		OnRefusal:       s.access.refusals.logFunc(s.log, exports),
+		OnRefusal:       s.access.noteRefusal,
 		OnAudit:         s.features.unloggedRecords,
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
@@ -317,6 +317,7 @@ func (s *Server) connectStorage(cfg *Config) {
 		transport:   cfg.Transport,
 		digests:     new(digests),
 		spaceWait:   new(spaceWait),
+		cpuShare:    cfg.CPUShare,
 	}
 
 	*s.space = space{

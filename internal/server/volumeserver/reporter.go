@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"math"
 
+	"holdfast/internal/base/resources"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
@@ -24,6 +25,7 @@ type reporter struct {
 	transport *transport.Transport // nil for a volume that never has another member
 	digests   *digests
 	spaceWait *spaceWait
+	cpuShare  func() resources.CPUShare // may be nil
 }
 
 // fitnessChanged is called when this node has become more or less able to lead.
@@ -59,6 +61,10 @@ func (rp *reporter) fillFitness(report *peerreport.Report) {
 	report.Obstacles = uint64(rp.monitor.Obstacles())
 	report.View = rp.monitor.EncodedView()
 
+	cpu := rp.cpu()
+	report.CPULimit = uint64(1000 * cpu.Limit)
+	report.CPUAvailable = uint64(1000 * cpu.Available)
+
 	healing := rp.healer.Status()
 	report.Missing = healing.Missing
 	report.Fetched = healing.Fetched
@@ -72,6 +78,14 @@ func (rp *reporter) fillFitness(report *peerreport.Report) {
 			}
 		}
 	}
+}
+
+// cpu returns the node's share of the CPUs.
+func (rp *reporter) cpu() resources.CPUShare {
+	if rp.cpuShare == nil {
+		return resources.CPUShare{}
+	}
+	return rp.cpuShare()
 }
 
 // lowPriority reports whether this node should have low election priority in the volume's group.

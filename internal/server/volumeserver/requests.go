@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"bytes"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -501,12 +502,23 @@ func (r *request) Done(reply []byte) {
 	r.record.Done()
 }
 
+// spacePause delays the reply to a write that must wait for space. Linux sends all of its dirty
+// data again after 100 ms, which would fill the network. A much longer pause would hold up the
+// client's other requests, which need the same slots.
+const spacePause = 250 * time.Millisecond
+
 // Answer implements serving.Driver.
 func (r *request) Answer(reply []byte, release func([]byte)) {
 	r.answered = true
 	r.conn.noteRead(r.admission.took)
 	if r.corked {
 		r.conn.reads.noteRead(r.admission.took)
+	}
+
+	if r.LacksSpace {
+		r.owner.replyLater(r, bytes.Clone(reply), spacePause)
+		release(reply)
+		return
 	}
 	r.send(reply, release)
 }

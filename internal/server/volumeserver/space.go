@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
@@ -151,6 +152,10 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 	if sp.volume.Version() < clusterversion.FastParts {
 		verdict.Metadata = txn.MetadataRoom{}
 	}
+	if sp.volume.Version() < clusterversion.OverwritesProceed {
+		verdict.RemovalEnd = 0
+		verdict.OverwriteEnd = 0
+	}
 
 	previous := sp.verdict.Swap(&verdict)
 	crossed := previous.Full != verdict.Full || previous.Exhausted != verdict.Exhausted
@@ -161,7 +166,7 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 			fullest = verdict.ShortFast[0].Node
 		}
 		sp.log.Warn("free space crossed the reserve",
-			"growth_refused", verdict.Full, "overwriting_refused", verdict.Exhausted,
+			"growth_refused", verdict.Full, "overwriting_stopped", verdict.Exhausted,
 			"fullest", sp.nodeName(fullest), "fast_part", fastPart)
 	}
 
@@ -338,6 +343,30 @@ func (sp *space) Lacks() uint64 {
 	}
 }
 
+// Headroom implements feature.Space.
+func (sp *space) Headroom() (bytes uint64, writesWait bool) {
+	verdict := sp.verdict.Load()
+	if verdict.Least.Total == 0 {
+		return math.MaxUint64, false // the disk has not been measured yet
+	}
+
+	// Writes to exhausted disks wait whether or not their blocks are shared.
+	writesWait = sp.writesWait(verdict) && !verdict.Exhausted
+	bytes = verdict.Available()
+	if used, limit := sp.volume.Usage(); limit > 0 {
+		bytes = min(bytes, surplus(limit, used))
+	}
+	return bytes, writesWait
+}
+
+// writesWait reports whether clients' overwrites are waiting for space.
+func (sp *space) writesWait(verdict *capacity.Verdict) bool {
+	// A client takes a while to come back, so the shortage may have ended since its last attempt.
+	used, _ := sp.volume.Usage()
+	stillShort := verdict.Full || !txn.Within(verdict.OverwriteEnd, used, nfs4.MaxIOBytes)
+	return stillShort && sp.gate.DelaysWrites()
+}
+
 // status describes the space. Only a leader has the reports of the other replicas.
 func (sp *space) status(raft *core.Status) api.SpaceStatus {
 	verdict := sp.decide(*raft)
@@ -348,6 +377,7 @@ func (sp *space) status(raft *core.Status) api.SpaceStatus {
 		ReserveBytes: verdict.Least.Reserve,
 		Full:         verdict.Full,
 		Exhausted:    verdict.Exhausted && raft.Role == core.RoleLeader,
+		WritesWait:   sp.writesWait(verdict) && raft.Role == core.RoleLeader,
 	}
 
 	for _, short := range verdict.Short {

@@ -144,6 +144,7 @@ func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 	}
 
 	status.Faults = append(status.Faults, s.tls.faults()...)
+	status.Faults = append(status.Faults, s.refusalFaults()...)
 	status.Faults = append(status.Faults, s.listeners.foreignAddrFaults(&vol.Spec)...)
 	status.Faults = append(status.Faults, s.monitor.RequiredFaults()...)
 	status.Faults = append(status.Faults, s.monitor.PathFaults()...)

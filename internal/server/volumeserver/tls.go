@@ -39,6 +39,7 @@ type transportSecurity struct {
 	names             []string
 	lastRevokedSerial string           // the certificate that was revoked last, as of the last check of the connections
 	trustedCAs        string           // cluster.State.TrustedCAs, from which the authorities for NFS derive
+	issuer            string           // see issuerLocked
 	adminCert         *tls.Certificate // the administrator's, or nil
 	clientCAs         *x509.CertPool   // nil until it is needed
 	issuedCerts       map[netip.Addr]*tls.Certificate
@@ -78,6 +79,10 @@ func (t *transportSecurity) configure(settings *cluster.Settings) {
 		t.problems.SetResult(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 
+	issuer := t.issuerLocked()
+	reissued := t.issuer != "" && t.issuer != issuer
+	t.issuer = issuer
+
 	recheck := rotated || t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
 	t.keys = vol.Keys
 	t.settings = settings
@@ -87,6 +92,13 @@ func (t *transportSecurity) configure(settings *cluster.Settings) {
 	}
 	t.mu.Unlock()
 
+	if reissued {
+		for _, conn := range t.server.Conns() {
+			if conn.TLS() != nil {
+				t.access.credentials.withdraw(conn.RemoteAddr().Addr(), remedyTrust)
+			}
+		}
+	}
 	if recheck {
 		t.work.Go(func() {
 			t.closeUntrusted()
@@ -95,6 +107,21 @@ func (t *transportSecurity) configure(settings *cluster.Settings) {
 			t.closeUntrusted()
 		})
 	}
+}
+
+// issuerLocked identifies what clients must trust to accept the volume's certificate: the issuer of
+// the last one in its chain. It returns the previous result if that is unknown.
+func (t *transportSecurity) issuerLocked() string {
+	if t.adminCert != nil {
+		chain := t.adminCert.Certificate
+		if last, err := x509.ParseCertificate(chain[len(chain)-1]); err == nil {
+			return string(last.RawIssuer)
+		}
+	}
+	if authorities, err := t.keyring.Authorities(); err == nil {
+		return keyring.Authorities{authorities.ForServers()}.PEM()
+	}
+	return t.issuer
 }
 
 // revision returns the Keys.Revision in effect. Server.useSettings applies the keytab first.
@@ -116,12 +143,16 @@ func clientChain(conn *rpc.Conn) []*x509.Certificate {
 func (t *transportSecurity) closeUntrusted() {
 	for _, conn := range t.server.Conns() {
 		chain := clientChain(conn)
-		if len(chain) == 0 {
+		if len(chain) == 0 || conn.Err() != nil {
 			continue
 		}
 
 		// A certificate that has merely expired keeps its connection, as with other servers.
 		if err := t.verify(chain, connOf(conn).openedAt); err != nil {
+			client := conn.RemoteAddr().Addr()
+			t.access.credentials.withdraw(client, remedyCertificate)
+			t.access.credentials.noteRefusal(client, "its TLS certificate is no longer accepted: "+
+				"give it a new one (`holdfast cert create NAME --nfs`)", false /* routine */)
 			conn.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
 		}
 	}
@@ -132,6 +163,7 @@ func (t *transportSecurity) closeUntrusted() {
 func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 	client := conn.RemoteAddr()
 	if !t.access.mayAdmit(client.Addr()) {
+		t.access.credentials.noteRefusal(client.Addr(), unlistedReason, false /* routine */)
 		t.access.refusals.logUnlisted(t.log, client)
 		return nil // a handshake costs far more than the client's AUTH_TLS probe
 	}
@@ -255,6 +287,8 @@ func (t *transportSecurity) closed(conn *rpc.Conn, err error) {
 		return
 	}
 
+	t.access.credentials.noteRefusal(conn.RemoteAddr().Addr(), "its TLS handshake fails: check its certificate, "+
+		"and that it trusts the volume's (`holdfast volume keys show`)", true /* routine */)
 	if t.access.refusals.claimLogLine(refusal{addr: conn.RemoteAddr().Addr(), reason: "TLS"}, time.Now()) {
 		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the "+
 			"name that it mounts (`holdfast volume keys show`)",

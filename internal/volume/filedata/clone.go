@@ -119,7 +119,13 @@ func (fd *Files) checkCloneRanges(
 func (fd *Files) admitClone(
 	dst *schema.Inode, dstBlock uint64, src *schema.Inode, srcBlock, blocks uint64,
 ) nfsstatus.Status {
-	if status := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.recordsTouched), dst); status != nfsstatus.OK {
+	extentBytes := schema.ExtentCost * uint64(1+fd.recordsTouched)
+	if status := fd.tx.Space.Admit(extentBytes, dst); status != nfsstatus.OK {
+		// A copy over existing blocks is an overwrite like any other.
+		off, end := dstBlock*content.BlockBytes, (dstBlock+blocks)*content.BlockBytes
+		if fd.tx.Space.OverwritesProceed() && !dst.Inline && fd.usedIn(dst, dstBlock, blocks) == end-off {
+			return fd.tx.Space.AdmitOverwrite(extentBytes, dst)
+		}
 		return status
 	}
 	if fd.tx.Space.Quota(dst) == nil {

@@ -2,6 +2,7 @@ package filedata
 
 import (
 	"slices"
+	"sort"
 
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -169,6 +170,46 @@ func (fd *Files) Write(
 	return &updated, nfsstatus.OK
 }
 
+// WriteSome is like Write for a protocol that allows short writes, and also returns how many bytes
+// it has written. If there is no space for data to extend the file or to fill a hole, it writes the
+// leading part that only overwrites. Clients merge neighboring pages into one request, and would
+// otherwise drop the overwritten ones together with the new ones.
+func (fd *Files) WriteSome(
+	cred *schema.Cred, inode *schema.Inode, off uint64, data []byte,
+) (*schema.Inode, int, nfsstatus.Status) {
+	updated, status := fd.Write(cred, inode, off, data)
+	lacksSpace := status == nfsstatus.ErrNoSpace || status == nfsstatus.ErrDQuot
+	if !lacksSpace || !fd.tx.Space.OverwritesProceed() {
+		return updated, len(data), status
+	}
+
+	current, _ := fd.tx.Current(inode) // Write has got this far
+	count := fd.OverwriteEnd(current, off, off+uint64(len(data))) - off
+	if count == 0 {
+		return nil, 0, status
+	}
+	updated, status = fd.Write(cred, current, off, data[:count])
+	return updated, int(count), status
+}
+
+// OverwriteEnd returns the end of the leading part of the bytes [off, end) for which inode already
+// has storage, shared or not. It returns off if writing the first byte would make the file grow.
+func (fd *Files) OverwriteEnd(inode *schema.Inode, off, end uint64) uint64 {
+	if inode.Inline {
+		return max(off, min(end, inode.Size))
+	}
+	if used, _ := fd.BytesNeeded(inode, off, end); used == 0 {
+		return end
+	}
+
+	first := off / content.BlockBytes
+	blocks := sort.Search(int(content.BlocksTo(end)-first), func(i int) bool {
+		used, _ := fd.BytesNeeded(inode, off, (first+uint64(i)+1)*content.BlockBytes)
+		return used > 0
+	})
+	return max(off, (first+uint64(blocks))*content.BlockBytes)
+}
+
 // WriteData writes to inode, which must be an unpublished copy. It neither checks for space nor
 // updates the file's times, and the caller must record the inode in the transaction.
 func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstatus.Status {
@@ -182,30 +223,39 @@ func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstat
 }
 
 // admitWrite checks that there is space to write [off, end). Blocks that hold data or are allocated
-// take no new space unless they are shared, but Room.Exhausted refuses even those.
+// take no new space unless they are shared, but Room.Exhausted stops even those.
 func (fd *Files) admitWrite(inode *schema.Inode, off, end uint64) nfsstatus.Status {
+	space := &fd.tx.Space
 	if fd.Omitted {
-		// The leader has left the data out of the entry, because there was no space for it.
-		return fd.tx.Space.Refuse(end - off)
+		// The leader has left the data out of the entry, because there was no space for it. An
+		// entry ahead of this one may have turned it into an overwrite.
+		if space.OverwritesProceed() && fd.OverwriteEnd(inode, off, end) > off {
+			return nfsstatus.ErrDelay
+		}
+		return space.Refuse(end - off)
 	}
 
 	// If the most that the write can take fits, the exact amount need not be looked up. That is
 	// its length, a partial block at each end, and a block for inline content.
 	worstCase := end - off + 3*content.BlockBytes
-	if fd.tx.Space.Quota(inode) == nil && fd.tx.Space.AdmitData(worstCase, inode) == nfsstatus.OK {
+	if space.Quota(inode) == nil && space.AdmitData(worstCase, inode) == nfsstatus.OK {
 		return nfsstatus.OK
 	}
 
-	used, space := fd.BytesNeeded(inode, off, end)
-	if status := fd.tx.Space.AdmitData(space, inode); status != nfsstatus.OK {
+	used, bytes := fd.BytesNeeded(inode, off, end)
+	extendsInline := inode.Inline && end > inode.Size
+	if overwrites := used == 0 && !extendsInline; overwrites && space.OverwritesProceed() {
+		return space.AdmitOverwrite(bytes, inode)
+	}
+
+	if status := space.AdmitData(bytes, inode); status != nfsstatus.OK {
 		return status
 	}
-	extendsInline := inode.Inline && end > inode.Size
-	if extendsInline && fd.tx.Space.Room.Full {
+	if extendsInline && space.Room.Full {
 		// The record of an inline file grows even if Used, which is rounded up, does not.
-		return fd.tx.Space.Refuse(space)
+		return space.Refuse(bytes)
 	}
-	return fd.tx.Space.CheckQuota(txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: used}})
+	return space.CheckQuota(txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: used}})
 }
 
 // WritableFile returns the current version of inode, or an error if the Tx cannot make changes or
@@ -475,10 +525,13 @@ func (fd *Files) admitEdge(inode *schema.Inode, edge uint64) nfsstatus.Status {
 
 	used, space := fd.BytesNeeded(inode, edge, edge+1)
 	shared := used == 0 && space > 0
-	if shared {
-		return fd.tx.Space.AdmitData(space)
+	switch {
+	case !shared:
+		return nfsstatus.OK
+	case fd.tx.Space.OverwritesProceed():
+		return fd.tx.Space.AdmitOverwrite(space, inode)
 	}
-	return nfsstatus.OK
+	return fd.tx.Space.AdmitData(space)
 }
 
 // Punch makes [off, end) of inode a hole, or a part of it if done is false. inode must be an

@@ -443,7 +443,7 @@ func (t *Tree) checkRemove(cred *schema.Cred, dir, inode *schema.Inode, kind Rem
 	if !isDir && inode.Nlink > 1 {
 		return t.tx.Space.AdmitRemoval(inode)
 	}
-	return nfsstatus.OK
+	return t.tx.Space.AdmitFreeing(inode)
 }
 
 // dropName removes the entry for inode at cookie and updates the attributes of both dir and inode.

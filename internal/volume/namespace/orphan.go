@@ -83,42 +83,49 @@ func (t *Tree) free(inode *schema.Inode) {
 // ReleaseOrphan frees an unlinked inode unless a client still has it open. An RPC program, such as
 // NFSv4, calls it after closing the file.
 func (t *Tree) ReleaseOrphan(ino schema.Ino) {
+	if postponed := t.releaseOrphan(ino); postponed {
+		t.tx.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
+	}
+}
+
+// releaseOrphan is like ReleaseOrphan, and reports whether a later entry must try again.
+func (t *Tree) releaseOrphan(ino schema.Ino) (postponed bool) {
 	if t.tx.CheckWritable() != nfsstatus.OK {
-		return
+		return false
 	}
 
 	inode, status := t.tx.Newest(ino)
 	if status != nfsstatus.OK || inode.Nlink > 0 {
-		return
+		return false
 	}
 	if t.isLoose(inode) || t.inUse(inode) {
-		return
+		return false
 	}
 
 	// One log entry can close all the files of a client. Once it has done as much work as an entry
-	// may, a background job frees the remaining orphans.
-	if t.tx.Overloaded() {
-		t.tx.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
-		return
+	// may, or has copied as much as the disks allow, a background job frees the remaining orphans.
+	if t.tx.Overloaded() || t.tx.Space.AdmitFreeing(inode) != nfsstatus.OK {
+		return true
 	}
 
 	t.tx.Orphans[ino] = false
 	t.free(inode)
+	return false
 }
 
-// ReleaseOrphans does a step of JobOrphans. It calls ReleaseOrphan for up to budget orphans from
-// position on, advances position, and reports whether it has reached the last orphan.
-func (t *Tree) ReleaseOrphans(position *txn.JobPosition, budget int) (done bool) {
+// ReleaseOrphans does a step of JobOrphans. It releases up to budget orphans from position on,
+// advances position, and reports whether it has reached the last orphan. lacksSpace means that the
+// step has ended early because the disks have no room for now.
+func (t *Tree) ReleaseOrphans(position *txn.JobPosition, budget int) (done, lacksSpace bool) {
 	inos := t.tx.Jobs.Page(schema.PrefixOrphan, position, budget)
 	for _, ino := range inos {
-		if t.tx.Overloaded() {
+		if t.tx.Overloaded() || t.releaseOrphan(ino) {
 			// Page has moved the position beyond the whole page, but the next step must start here.
 			position.Ino = ino
-			return false
+			return false, !t.tx.Overloaded()
 		}
-		t.ReleaseOrphan(ino)
 	}
-	return len(inos) < budget
+	return len(inos) < budget, false
 }
 
 // Orphans returns the inodes that have no name left but are held open, in order.

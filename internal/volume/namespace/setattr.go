@@ -98,7 +98,7 @@ func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAtt
 	var spaceStatus nfsstatus.Status
 	switch {
 	case attr.Size != nil && *attr.Size <= inode.Size:
-		spaceStatus = t.tx.Space.AdmitTrim(0 /* bytes */, inode)
+		spaceStatus = t.tx.Space.AdmitTruncation(inode)
 	case attr.Size != nil && t.tx.Space.Room.Full && spills(inode, *attr.Size):
 		// Moving the content out of the metadata takes disk space even if the usage does not grow.
 		spaceStatus = t.tx.Space.Refuse(addedBytes)

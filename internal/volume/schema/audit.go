@@ -38,9 +38,13 @@ type AuditRecord struct {
 	Ino, Replaced Ino
 	Detail        string
 
-	// The following fields describe an open to the leader, and are not encoded. Implied means that
-	// the client has only read or written the file. Apply does not store such a record; the leader
-	// logs it unless a recent open covers it.
+	// The following fields are for the leader, and are not encoded.
+
+	// Collected means that apply does not store the record. The leader logs it later, within its
+	// limits.
+	Collected bool
+	// Implied and Writes describe an open. Implied means that the client has only read or written
+	// the file, which needs no record if a recent open covers it.
 	Implied, Writes bool
 }
 

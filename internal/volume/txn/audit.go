@@ -22,8 +22,7 @@ func (tx *Tx) publishAudit() {
 	const typicalRecordBytes = 160
 	for i := range tx.Audit {
 		record := &tx.Audit[i]
-		if record.Implied {
-			// The leader logs an implied open itself, unless a recent open covers it.
+		if record.Collected {
 			continue
 		}
 

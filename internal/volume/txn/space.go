@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/invariants"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -28,6 +29,8 @@ import (
 //     On full disks, a client's entry therefore adds neither files nor data.
 //  4. Clients can free space on full disks. Removals and truncations may use a part of the reserve,
 //     and are refused only for what snapshots or clones make them copy (AdmitRemoval, AdmitTrim).
+//  5. An overwrite is never refused (AdmitOverwrite). Its client has usually told the program long
+//     ago that it is done, and drops the data after an error. It proceeds, or it gets ErrDelay.
 //
 // Comparing each request with the free space would not do, because every entry in flight would be
 // granted the same bytes. Room limits the usage instead, which each entry raises for the next.
@@ -43,17 +46,18 @@ type Space struct {
 // Room is what the leader knows of the replicas' disks when it proposes an entry. It travels in the
 // entry, so that all replicas refuse the same requests. The zero value refuses nothing.
 //
-// Every change is one of three kinds. Growth stops first. Overwriting leaves only garbage, and goes
-// on as long as the disks can collect it. Removal always goes on.
+// Every change is one of three kinds. Growth stops first. Overwriting may use a part of the reserve
+// to replace shared blocks. Otherwise it leaves only garbage, and goes on as long as the disks can
+// collect it. Removal always goes on.
 type Room struct {
 	// Full refuses growth, because a replica is down to its reserve.
 	Full bool
-	// Exhausted refuses overwriting too, because something else has used up the reserve.
+	// Exhausted stops overwriting too, because something else has used up the reserve.
 	Exhausted bool
 	// Ceiling is the largest usage (Volume.Usage) that leaves every replica its reserve. Unlike the
 	// free space, it does not change as files grow, so it holds however many entries are in flight.
-	// Brim is the same for removals and rollbacks, which may use a part of the reserve for what
-	// they must copy. 0 means no limit.
+	// Brim is the same for overwrites, removals and rollbacks, which may use a part of the reserve
+	// for what they must copy. 0 means no limit.
 	Ceiling, Brim uint64
 	// Share is the usage up to which the space is safe from the other volumes on the same disks. A
 	// write takes too little at once to need it. An ALLOCATE beyond it claims the space
@@ -61,6 +65,12 @@ type Room struct {
 	Share uint64
 	// Metadata holds the limits of the replicas that keep their metadata on a fast part.
 	Metadata MetadataRoom
+	// RemovalEnd is the value of State.Admitted from which removals wait if a snapshot makes them
+	// copy a file's attributes or inline content. The usage does not show that cost, because the
+	// copy replaces the original. But a disk gets the original's space back only when it compacts
+	// its metadata. Each measurement moves RemovalEnd on a little, so no removal waits forever. 0
+	// means no limit.
+	RemovalEnd uint64
 }
 
 // MetadataRoom is like Room.Ceiling and Room.Brim for State.Admitted, which leaves out file data.
@@ -106,13 +116,50 @@ func (sp *Space) admit(data, metadata uint64) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
+// OverwritesProceed reports whether the volume's version has clusterversion.OverwritesProceed.
+func (sp *Space) OverwritesProceed() bool {
+	return sp.tx.State.Version >= clusterversion.OverwritesProceed
+}
+
+// AdmitOverwrite is like AdmitData for a change to blocks that inode already has. bytes is the
+// space for replacing those that are shared. The volume's size limit does not apply, and the change
+// may use a part of the disks' reserve. If that is used up too, the result is ErrDelay.
+func (sp *Space) AdmitOverwrite(bytes uint64, inode *schema.Inode) nfsstatus.Status {
+	if !sp.FitsOverwrite(bytes, inode) {
+		return nfsstatus.ErrDelay
+	}
+
+	sp.countMetadata(sp.overwriteMetadata(bytes, inode))
+	return nfsstatus.OK
+}
+
+// FitsOverwrite reports whether AdmitOverwrite would succeed. It changes nothing.
+func (sp *Space) FitsOverwrite(bytes uint64, inode *schema.Inode) bool {
+	state := &sp.tx.State
+	metadata := sp.overwriteMetadata(bytes, inode)
+	return !sp.Room.Exhausted &&
+		Within(sp.Room.Brim, state.Used, bytes+metadata) &&
+		Within(sp.Room.Metadata.Brim, state.Admitted, metadata)
+}
+
+// overwriteMetadata estimates the records that are added when an overwrite of inode replaces that
+// many bytes of shared blocks.
+func (sp *Space) overwriteMetadata(sharedBytes uint64, inode *schema.Inode) uint64 {
+	bytes := sp.versionBytes(inode)
+	if sharedBytes > 0 {
+		// The new blocks get an extent, and split the one that they were in.
+		bytes += 2 * schema.ExtentCost
+	}
+	return bytes
+}
+
 func (sp *Space) fitsOnFastParts(metadata uint64) bool {
 	return Within(sp.Room.Metadata.Ceiling, sp.tx.State.Admitted, metadata)
 }
 
-// countMetadata keeps the entries that follow from being granted the same bytes of a fast part.
+// countMetadata keeps the entries that follow from being granted the same bytes of a disk.
 func (sp *Space) countMetadata(bytes uint64) {
-	if sp.Room.Metadata.Limited() {
+	if sp.Room.Metadata.Limited() || sp.Room.RemovalEnd != 0 {
 		sp.tx.State.Admitted += bytes
 	}
 }
@@ -124,20 +171,30 @@ func (sp *Space) FitsToBrim(bytes uint64) bool {
 }
 
 // Refuse returns the error for growth by bytes that has no space. That is ErrDelay if it may fit
-// once the files that are being trimmed have given up their blocks, so that a client can count on
-// the space of what it has removed.
+// once the files that are being trimmed and the snapshots that are being deleted have given up
+// their blocks, so that users can count on the space of what they have removed.
 func (sp *Space) Refuse(bytes uint64) nfsstatus.Status {
 	return sp.refuse(bytes, sp.Room.Ceiling, sp.tx.State.Limit)
 }
 
 // refuse is like Refuse, for the given limits on the volume's usage. 0 means no limit.
 func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
+	if sp.OverwritesProceed() && sp.deletesSnapshots() {
+		return nfsstatus.ErrDelay // only the job finds out how much it frees
+	}
+
 	pending := sp.bytesBeingFreed(func(*schema.Inode) bool { return true }) // the bytes that jobs are about to free
 	usedAfterJobs := sp.tx.State.Used - min(pending, sp.tx.State.Used)
 	if pending > 0 && Within(diskLimit, usedAfterJobs, bytes) && Within(volumeLimit, usedAfterJobs, bytes) {
 		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.ErrNoSpace
+}
+
+// deletesSnapshots reports whether a job is freeing the space of a deleted snapshot.
+func (sp *Space) deletesSnapshots() bool {
+	_, _, found := sp.tx.Jobs.First(schema.JobKey{Kind: schema.JobReclaim}, schema.JobKey{Kind: schema.JobReclaim + 1})
+	return found
 }
 
 // bytesBeingFreed returns an upper bound on the bytes that jobs are about to free in the files that
@@ -170,7 +227,7 @@ func (sp *Space) bytesBeingFreed(match func(inode *schema.Inode) bool) (bytes ui
 // according to the entry's Room. It ignores the volume's size limit.
 func (sp *Space) FitsOnDisks(bytes uint64) bool {
 	if sp.Room.Exhausted {
-		// Even an overwrite, which adds no bytes, is refused.
+		// Even a change that adds no bytes leaves garbage.
 		return false
 	}
 	if sp.Room.Full && bytes > 0 {
@@ -191,17 +248,31 @@ func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.St
 	return nfsstatus.OK
 }
 
+// AdmitTruncation is like AdmitTrim for a truncation, which must still work when overwrites have
+// used the reserve.
+func (sp *Space) AdmitTruncation(inode *schema.Inode) nfsstatus.Status {
+	if sp.OverwritesProceed() {
+		return sp.AdmitRemoval(inode)
+	}
+	return sp.AdmitTrim(0 /* bytes */, inode)
+}
+
 // removalSlackBytes is the space beyond Room.Brim that only removals may use, so that truncations
 // and rebuilds cannot take it from them.
 const removalSlackBytes = 16 << 20
 
 // AdmitRemoval checks that there is space to remove a name. staying lists the inodes that the
 // removal changes but does not free, such as the directory. Snapshots keep copies of those, with
-// their extended attributes and inline content, and only large copies can be refused. What the
-// removal frees only passes to the snapshots, and the disks' reserve allows for its records.
+// their extended attributes and inline content, and only large copies can be refused. An inode that
+// the removal frees needs AdmitFreeing.
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
-	coveredByReserve := bytes <= 2*schema.InodeCost*uint64(len(staying))
+	count := uint64(len(staying))
+	if small := bytes <= (coveredBytes+schema.InlineBytes)*count; small && sp.OverwritesProceed() {
+		return sp.paceCopy(bytes, count)
+	}
+
+	coveredByReserve := bytes <= coveredBytes*count
 	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlackBytes
 	if fast := sp.Room.Metadata; fast.Limited() {
 		fitsInSlack = fitsInSlack && sp.tx.State.Admitted+bytes <= fast.Brim+removalSlackBytes
@@ -212,6 +283,30 @@ func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 	return sp.AdmitTrim(0 /* bytes */, staying...)
+}
+
+// coveredBytes is the size of an inode's copy for which the disks' reserve allows.
+const coveredBytes = 2 * schema.InodeCost
+
+// AdmitFreeing checks that there is space to free inode, which a snapshot may have to copy first.
+// The result is OK or ErrDelay; see Room.RemovalEnd.
+func (sp *Space) AdmitFreeing(inode *schema.Inode) nfsstatus.Status {
+	if !sp.OverwritesProceed() {
+		return nfsstatus.OK
+	}
+	return sp.paceCopy(sp.versionBytes(inode), 1 /* inodes */)
+}
+
+// paceCopy admits the bytes that a removal copies of some inodes, or returns ErrDelay. A copy need
+// only begin before Room.RemovalEnd, so that one of any size has its turn.
+func (sp *Space) paceCopy(bytes, inodes uint64) nfsstatus.Status {
+	coveredByReserve := bytes <= coveredBytes*inodes
+	if !coveredByReserve && !Within(sp.Room.RemovalEnd, sp.tx.State.Admitted, 1 /* bytes */) {
+		return nfsstatus.ErrDelay
+	}
+
+	sp.countMetadata(bytes)
+	return nfsstatus.OK
 }
 
 // versionBytes estimates the space for the versions that snapshots keep if the inodes change. Any

@@ -1,5 +1,7 @@
 package exportfs
 
+import "net/netip"
+
 // Covers reports whether o allows clients everything that other allows, and maps their users to the
 // same identities.
 func (o Options) Covers(other Options) bool {
@@ -50,4 +52,19 @@ func (m Match) Covers(other Match) bool {
 	default:
 		return false
 	}
+}
+
+// Excludes reports whether m is certain to match none of the clients that other matches. That is
+// never so for names, which can stand for any address.
+func (m Match) Excludes(other Match) bool {
+	isNumeric := func(m Match) bool { return m.Addr.IsValid() || m.Kind == MatchNetwork }
+	return isNumeric(m) && isNumeric(other) && !m.addresses().Overlaps(other.addresses())
+}
+
+// addresses returns the addresses of a match by address or by network.
+func (m Match) addresses() netip.Prefix {
+	if m.Kind == MatchNetwork {
+		return m.Network
+	}
+	return netip.PrefixFrom(m.Addr, m.Addr.BitLen())
 }

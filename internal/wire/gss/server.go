@@ -120,6 +120,8 @@ type Outcome struct {
 	Request *Request
 	// Reply is the record to send for a call that needs no execution or is refused.
 	Reply []byte
+	// Established is the context that the call has established, if any.
+	Established *krb5.Session
 	// Err is the reason for a refusal, for the log. It is nil if the context is unknown or has run
 	// out of sequence numbers, which is routine.
 	Err error
@@ -293,7 +295,7 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 	var e xdr.Encoder
 	rpc.AppendVerified(&e, msg.call.XID, rpc.AuthGSS, verifier, rpc.Success)
 	appendInitResult(&e, id[:], majorComplete, session.Reply)
-	return Outcome{Reply: e.Bytes()}
+	return Outcome{Reply: e.Bytes(), Established: session}
 }
 
 // failInit returns the outcome of a context creation request that has failed. The RPC itself

@@ -55,6 +55,8 @@ type Session struct {
 	Client string
 	// Realm is the realm of the acceptor.
 	Realm string
+	// Key identifies the key of the keytab with which the ticket was encrypted.
+	Key KeyID
 	// Expires is the end of the ticket, plus MaxSkew.
 	Expires time.Time
 	// Ahead is how far the client's clock was ahead.
@@ -83,7 +85,8 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: its request cannot be decoded", ErrDefective)
 	}
-	if err := k.decrypt(&req); err != nil {
+	serviceKey, err := k.decrypt(&req)
+	if err != nil {
 		return nil, err
 	}
 
@@ -92,6 +95,7 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	session := &Session{
 		Client:        principalName(ticket.CName, ticket.CRealm),
 		Realm:         req.Ticket.Realm,
+		Key:           serviceKey,
 		Expires:       ticket.EndTime.Add(MaxSkew),
 		Ahead:         auth.CTime.Sub(now),
 		Authenticator: sha256.Sum256(req.EncryptedAuthenticator.Cipher),
@@ -137,8 +141,8 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	return session, nil
 }
 
-// decrypt decrypts the ticket and the authenticator of a request.
-func (k *Keytab) decrypt(req *messages.APReq) error {
+// decrypt decrypts the ticket and the authenticator of a request, and returns the key that fits.
+func (k *Keytab) decrypt(req *messages.APReq) (KeyID, error) {
 	ticket := &req.Ticket
 	for _, key := range k.candidates(ticket.SName.NameString, ticket.Realm, ticket.EncPart.EType) {
 		err := guarded(func() error { return ticket.Decrypt(key) })
@@ -148,14 +152,14 @@ func (k *Keytab) decrypt(req *messages.APReq) error {
 
 		sessionKey := ticket.DecryptedEncPart.Key
 		if _, ok := enctypes[sessionKey.KeyType]; !ok {
-			return fmt.Errorf("%w: its session key has the encryption type %d, which is not AES",
+			return KeyID{}, fmt.Errorf("%w: its session key has the encryption type %d, which is not AES",
 				ErrDefective, sessionKey.KeyType)
 		}
 		err = guarded(func() error { return req.DecryptAuthenticator(sessionKey) })
 		if err != nil {
-			return fmt.Errorf("%w: its authenticator cannot be decrypted", ErrDefective)
+			return KeyID{}, fmt.Errorf("%w: its authenticator cannot be decrypted", ErrDefective)
 		}
-		return nil
+		return idOf(key), nil
 	}
 
 	// No key fits, so the error describes the one that is needed.
@@ -163,7 +167,7 @@ func (k *Keytab) decrypt(req *messages.APReq) error {
 	if known, ok := enctypes[ticket.EncPart.EType]; ok {
 		enctype = known.name
 	}
-	return fmt.Errorf("%w, which is for %.200s, version %d, %s",
+	return KeyID{}, fmt.Errorf("%w, which is for %.200s, version %d, %s",
 		ErrNoKey, principalName(ticket.SName, ticket.Realm), ticket.EncPart.KVNO, enctype)
 }
 

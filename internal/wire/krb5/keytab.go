@@ -9,6 +9,7 @@ package krb5
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -110,6 +111,27 @@ func (k *Keytab) Keys() []Key {
 		return cmp.Or(cmp.Compare(a.Principal(), b.Principal()), cmp.Compare(b.Version, a.Version))
 	})
 	return all
+}
+
+// KeyID identifies a key without revealing it.
+type KeyID [8]byte
+
+func idOf(key types.EncryptionKey) KeyID {
+	digest := sha256.Sum256(key.KeyValue)
+	return KeyID(digest[:])
+}
+
+// Has reports whether the keytab, which may be nil, has a key.
+func (k *Keytab) Has(id KeyID) bool {
+	if k == nil {
+		return false
+	}
+	for _, entry := range k.file.Entries {
+		if idOf(entry.Key) == id {
+			return true
+		}
+	}
+	return false
 }
 
 // WithPreviousKeys returns the keytab to use when k replaces old. It has the keys of k and, for

@@ -1,6 +1,8 @@
 package tenants
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"holdfast/internal/cli"
@@ -27,5 +29,31 @@ func TestReferralForNFSv3(t *testing.T) {
 			clitest.Mentions(t, out, "10.121.2.60:/vol")
 		}
 		clitest.Mentions(t, onA(cli.ExitUsage, "export", "map", "v", "/org", "--client", "pc"), "not an address")
+	})
+}
+
+// TestReferralToNowhere checks that a referral which no client can follow gets a warning, once.
+func TestReferralToNowhere(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site, _ := newTenants(t)
+		client := site.Mount("3", "/data")
+		_, err := client.Mkdir(site.Context(), client.Root(), "there", 0o755)
+		site.Must(err)
+
+		const missing, closed = "does not exist", "admits none"
+		for _, step := range []struct{ command, want string }{
+			{"add v /a --refer v:/data/there --client 10.1.0.0/16", ""},
+			{"add v /b --refer v:/data/absent --client 10.1.0.0/16", missing},
+			{"add v /c --refer v:/data --client 192.168.0.0/24", closed},
+			{"add v /d --refer v:/data --client pc.example.com", ""},
+			{"set v /data --client 10.2.0.0/16 ", closed},
+		} {
+			ran := site.Run("a", "", append([]string{"export"}, strings.Fields(step.command)...)...)
+			for _, warning := range []string{missing, closed} {
+				if ran.Code != cli.ExitOK || strings.Contains(fmt.Sprint(ran), warning) != (warning == step.want) {
+					t.Errorf("export %s: got %+v, want success with the warning %q", step.command, ran, step.want)
+				}
+			}
+		}
 	})
 }

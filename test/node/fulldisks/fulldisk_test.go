@@ -230,8 +230,8 @@ func (g *glutton) operations(ctx context.Context, file *nfsclient.V4File, index 
 }
 
 // clean removes every name that it can. The only refusal that it accepts is that of a file with
-// other names, which a snapshot may have no space to copy (see "Snapshots on a full disk" in
-// docs/reference/volumes.md).
+// other names and large attributes, which a snapshot may have no space to copy (see "Snapshots on a
+// full disk" in docs/reference/volumes.md).
 func (g *glutton) clean() error {
 	ctx := g.c.Context()
 	return g.client.ReadDir(ctx, g.dir, false, func(e nfsclient.DirEntry) error {
@@ -453,7 +453,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for _, n := range c.Nodes {
 		log, err := os.ReadFile(n.Log)
 		exhausted := bytes.Contains(log, []byte("the disk is full")) ||
-			bytes.Contains(log, []byte("overwriting_refused=true"))
+			bytes.Contains(log, []byte("overwriting_stopped=true"))
 		if err != nil || exhausted {
 			t.Errorf("the log of node %s says that clients have used up its reserve (error: %v)", n.Name, err)
 		}

@@ -10,6 +10,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/rpc"
 	"holdfast/test/nodetest"
 )
 
@@ -65,5 +67,34 @@ func TestAuditSearchWithSlowWriter(t *testing.T) {
 
 		held.Store(false)
 		wantNewest(schema.AuditCreate, 2)
+	})
+}
+
+// TestRefusalsAreLimited checks that one user cannot fill the audit log with refused changes.
+func TestRefusalsAreLimited(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Exports: hostileExports})
+		root := c.Mount("3", "/data")
+		closed, err := root.Mkdir(c.Context(), root.Root(), "closed", 0o700)
+		c.Must(err)
+
+		auth := &rpc.Auth{Flavor: rpc.AuthSys, UID: 7, GID: 7}
+		user, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/data", Version: "3", Auth: auth})
+		c.Must(err)
+		const attempts, perSecond = 600, 100
+		began := time.Now()
+		for range attempts {
+			if _, err := user.Mkdir(c.Context(), closed, "x", 0o700); err == nil {
+				t.Fatal("a user has written to root's directory")
+			}
+		}
+		limit := perSecond * (int(time.Since(began)/time.Second) + 2)
+		time.Sleep(5 * time.Second)
+
+		found, err := c.Nodes[0].API().Audit(c.Context(), "v", api.AuditOptions{Op: "refused", Limit: attempts})
+		c.Must(err)
+		if count := len(found.Records); count < perSecond || count > limit || limit >= attempts {
+			t.Errorf("%d of %d refusals are recorded, want %d to %d", count, attempts, perSecond, limit)
+		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/etypeID"
 	"golang.org/x/sync/errgroup"
 
 	"holdfast/client/api"
@@ -88,8 +89,17 @@ func TestClientCertificates(t *testing.T) {
 		})
 		c.ExpectAlert(leader, "tls-expiry")
 
-		if _, err := leader.API().Revoke(c.Context(), serial, api.RevokeOptions{}); err != nil {
-			t.Fatal(err)
+		file, err := client.(*nfsclient.V4).OpenFile(c.Context(), client.Root(), "file", nfsclient.OpenOptions{})
+		c.Must(err)
+		c.Must(file.Lock(c.Context(), "p", nfsclient.ReadLock, 0, 1))
+		time.Sleep(5 * time.Second) // the list of clients is cached
+
+		warnings := warningsOf(c, func(ctx context.Context) error {
+			_, err := leader.API().Revoke(ctx, serial, api.RevokeOptions{})
+			return err
+		})
+		if !strings.Contains(warnings, "(holds locks)") || !strings.Contains(warnings, "restart tlshd") {
+			t.Errorf("the revocation warns %q, want the client and what to do there", warnings)
 		}
 		c.AwaitLogged(leader, "is no longer accepted")
 
@@ -100,6 +110,10 @@ func TestClientCertificates(t *testing.T) {
 			return err
 		})
 		c.AwaitLogged(leader, "a TLS handshake failed")
+		c.AwaitVolume("a warning about the client", func(v *api.VolumeStatus) bool {
+			return slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultClientRefused })
+		})
+		c.ExpectAlert(leader, "client-refused")
 		cancel()
 		if reading.Wait() == nil {
 			t.Error("a revoked certificate has access")
@@ -244,7 +258,31 @@ func TestKerberosRetry(t *testing.T) {
 			t.Errorf("the directory has %+v, %v, want UID 7 and GID 8", attr, err)
 		}
 		c.ExpectEqualReplicas()
+
+		// A new key is added to the old one, unless that is removed.
+		setKeys := func(request api.KeysRequest) string {
+			return warningsOf(c, func(ctx context.Context) error {
+				_, err := c.Other(c.Leader()).API().SetKeys(ctx, "v", request)
+				return err
+			})
+		}
+		newer := krb5test.NewKey(t, krb5test.Server, 2 /* version */, etypeID.AES256_CTS_HMAC_SHA1_96).Keytab()
+		if got := setKeys(api.KeysRequest{Keytab: newer}); got != "" {
+			t.Errorf("adding a key warns %q, want nothing", got)
+		}
+		got := setKeys(api.KeysRequest{Keytab: newer, Remove: []string{"keytab"}})
+		if !strings.Contains(got, "this affects the clients") || !strings.Contains(got, "restart rpc-gssd") {
+			t.Errorf("removing a key that is in use warns %q, want the client and what to do there", got)
+		}
 	})
+}
+
+// warningsOf returns the warnings about a request, which must succeed.
+func warningsOf(c *nodetest.Cluster, request func(context.Context) error) string {
+	c.T.Helper()
+	var warnings []string
+	c.Must(request(api.WithWarnings(c.Context(), func(text string) { warnings = append(warnings, text) })))
+	return strings.Join(warnings, "\n")
 }
 
 // BenchmarkTLS moves a large file with a client that has the processor's AES instructions, which a

@@ -1,0 +1,139 @@
+package offsite
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/volume/dataset"
+)
+
+const (
+	// worthYielding is the least space for which a backup job gives up its snapshots. Without such
+	// a limit, no backup of a full volume could finish while clients change anything.
+	worthYielding = 1 << 20
+
+	// The volume's room is checked before clients could use it up at fastestGrowth, in bytes per
+	// second, and within these bounds.
+	fastestGrowth                = 1 << 30
+	minSpacePause, maxSpacePause = 100 * time.Millisecond, 10 * time.Second
+	// spaceCheckShare keeps the checks to a part of the time, since a volume can have many exports.
+	spaceCheckShare = 20
+)
+
+// yieldSpace deletes the snapshots of the backup jobs whenever they hold more space than the
+// clients have left, until the leadership ends. No user has asked for those snapshots, and they
+// only save the next backup from reading all files. It runs beside the jobs, because a job that
+// waits for its repository holds a snapshot for longest.
+func (js *Jobs) yieldSpace() {
+	type situation struct {
+		applied, room uint64
+		writesWait    bool
+	}
+
+	var checked situation
+	for js.ctx.Err() == nil {
+		reconfigured := js.reconciliations.Next()
+		began := time.Now()
+		now := situation{applied: js.Volume.Applied()}
+		now.room, now.writesWait = js.Headroom()
+
+		hasJobs := len(js.Spec().Backups) > 0
+		if hasJobs && now != checked {
+			err := js.yieldSnapshots(now.room, now.writesWait)
+			js.warn("failed to delete the snapshots of the backup jobs for their space", err)
+			checked = now
+		}
+
+		pause := maxSpacePause
+		if hasJobs && now.room < fastestGrowth*uint64(maxSpacePause/time.Second) {
+			pause = time.Duration(float64(now.room) / fastestGrowth * float64(time.Second))
+		}
+		wait.AtMost(js.ctx, max(pause, minSpacePause, spaceCheckShare*time.Since(began)), reconfigured)
+	}
+}
+
+// yieldSnapshots deletes the backup jobs' snapshots if they hold more than room bytes, or if
+// overwrites are waiting, for which any snapshot may be the reason.
+func (js *Jobs) yieldSnapshots(room uint64, writesWait bool) error {
+	all, err := js.Volume.Datasets()
+	if err != nil {
+		return err
+	}
+
+	var held uint64
+	var paths []string
+	for _, info := range all {
+		if info.Snapshots == 0 || (info.SnapshotBytes == 0 && !writesWait) {
+			continue
+		}
+		snapshots, err := js.Volume.Snapshots(info.Path)
+		if err != nil {
+			continue // the export has just been removed
+		}
+
+		bytes, found := heldByBackupJobs(snapshots)
+		if bytes > 0 || (found && writesWait) {
+			held += bytes
+			paths = append(paths, info.Path)
+		}
+	}
+
+	needed := writesWait || held >= max(room, worthYielding)
+	if len(paths) == 0 || !needed {
+		return nil
+	}
+	var yielded []string
+	for _, path := range paths {
+		if err := js.dropSnapshots(js.ctx, path, ownedByBackupJob); err != nil {
+			return err
+		}
+		// A snapshot stays while a restore or a clone reads it.
+		left, _ := js.Volume.Snapshots(path)
+		if _, stays := heldByBackupJobs(left); !stays {
+			yielded = append(yielded, path)
+		}
+	}
+	if len(yielded) == 0 {
+		return nil
+	}
+
+	js.Warn(fmt.Sprintf("the volume is short of space, so its backup jobs have given up their snapshots of %s. "+
+		"The backups are intact, but the next one has to read all files again", summarizePaths(yielded)))
+	return nil
+}
+
+// summarizePaths names the first of some exports, and counts the others.
+func summarizePaths(paths []string) string {
+	if len(paths) == 1 {
+		return paths[0]
+	}
+	return fmt.Sprintf("%s and %d more", paths[0], len(paths)-1)
+}
+
+// ownedByBackupJob reports whether a backup job has taken a snapshot, and may delete it.
+func ownedByBackupJob(snapshot *dataset.Snapshot) bool {
+	job, isBackup := strings.CutPrefix(snapshot.Owner, backupOwner)
+	return isBackup && job != "" && snapshot.LockedUntil == 0
+}
+
+// heldByBackupJobs returns a lower bound on the bytes that deleting the backup jobs' snapshots of
+// one export would free, and whether there is any such snapshot. snapshots is in order of age.
+func heldByBackupJobs(snapshots []dataset.Snapshot) (bytes uint64, found bool) {
+	allOlderGo := true
+	for i := range snapshots {
+		snapshot := &snapshots[i]
+		switch {
+		case !ownedByBackupJob(snapshot):
+			allOlderGo = false
+			continue
+		case allOlderGo:
+			bytes = snapshot.CumulativeBytes
+		default:
+			bytes += snapshot.UniqueBytes
+		}
+		found = true
+	}
+	return bytes, found
+}

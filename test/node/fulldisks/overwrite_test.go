@@ -1,0 +1,209 @@
+//go:build integration
+
+package fulldisks
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+// openFile opens an existing file for writing.
+func openFile(c *nodetest.Cluster, client nfsclient.Client, name string) nfsclient.File {
+	c.T.Helper()
+	file, err := client.Open(c.Context(), client.Root(), name, nfsclient.OpenOptions{Write: true})
+	c.Must(err)
+	return file
+}
+
+func takeSnapshot(c *nodetest.Cluster, name string) {
+	c.T.Helper()
+	_, err := c.Leader().API().CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: name})
+	c.Must(err)
+}
+
+// overwriteAside starts to overwrite a file from its beginning.
+func overwriteAside(c *nodetest.Cluster, client nfsclient.Client, name string, data []byte) <-chan error {
+	file := openFile(c, client, name)
+	done := make(chan error, 1)
+	go func() { done <- errors.Join(file.Write(c.Context(), data, 0), file.Close(c.Context())) }()
+	return done
+}
+
+// awaitWaitingWrites waits for the alert that says so, and returns it.
+func awaitWaitingWrites(c *nodetest.Cluster) api.Alert {
+	c.T.Helper()
+	saysSo := func(alert api.Alert) bool { return strings.Contains(alert.Text, "writes are waiting for space") }
+	status := c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool { return slices.ContainsFunc(s.Alerts, saysSo) })
+	return status.Alerts[slices.IndexFunc(status.Alerts, saysSo)]
+}
+
+// TestOverwriteWaits overwrites more of a snapshot's data than the reserve holds. The write waits
+// without filling the log, and goes on when its own client has removed a file.
+func TestOverwriteWaits(t *testing.T) {
+	for _, version := range []string{"3", "4.1"} {
+		nodetest.Subtest(t, version, func(t *testing.T) {
+			const size = 40 << 20
+			c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Tmpfs: "size=200m"})
+			client := c.Mount(version, "/data")
+			c.MustWrite(client, "table", make([]byte, size))
+			takeSnapshot(c, "s")
+			c.MustWrite(client, "junk", make([]byte, size))
+			fill(c, 0 /* off */, 1<<20, 1)
+
+			data := bytes.Repeat([]byte{1}, size)
+			done := overwriteAside(c, client, "table", data)
+			if alert := awaitWaitingWrites(c); alert.Code != "volume-full" || alert.Severity != api.SeverityDown {
+				t.Errorf("got the alert %s with severity %q, want volume-full with %q",
+					alert.Code, alert.Severity, api.SeverityDown)
+			}
+
+			applied := func() uint64 {
+				_, volume, err := c.View(c.Nodes[0])
+				c.Must(err)
+				return volume.Replicas[0].Match
+			}
+			before := applied()
+			time.Sleep(time.Minute)
+			if entries := applied() - before; entries > 20 {
+				t.Errorf("a minute of waiting took %d log entries, want hardly any", entries)
+			}
+
+			c.Must(client.Remove(c.Context(), client.Root(), "junk"))
+			c.Must(<-done)
+			c.MustRead(client, "table", data)
+		})
+	}
+}
+
+// TestBackupYieldsSpace removes a file that only a backup job's snapshot keeps.
+func TestBackupYieldsSpace(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Extra: "    size: 16MiB\n"})
+		client := c.Mount("4.1", "/data")
+		noise := seed.Bytes(t, 10<<20)
+		c.MustWrite(client, "old", noise)
+		c.SetOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
+		c.RunBackup(c.Leader())
+
+		// The snapshot stays while the clients have room.
+		c.MustWrite(client, "small", noise[:1<<20])
+		time.Sleep(time.Minute)
+		if names := c.SnapshotNames(); len(names) != 1 {
+			t.Fatalf("the snapshots are %q, want that of the job", names)
+		}
+
+		c.Must(client.Remove(c.Context(), client.Root(), "old"))
+		time.Sleep(200 * time.Millisecond)
+		c.MustWrite(client, "new", noise)
+		c.AwaitEvent("have given up their snapshots of /data")
+
+		c.RunBackup(c.Leader())
+		_, err := c.Leader().API().VerifyBackup(c.Context(), "v", api.BackupSource{})
+		c.Must(err)
+	})
+}
+
+// addNeighbor adds a second volume on the same disks, and mounts it.
+func addNeighbor(c *nodetest.Cluster) nfsclient.Client {
+	c.T.Helper()
+	spec := c.SpecAt("w", c.Network+".101:12049")
+	spec.Size = 0
+	c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
+	client, err := c.TryMount(c.Context(), nfsclient.Config{Address: spec.Listen, Export: "/data", Version: "4.1"})
+	c.Must(err)
+	return client
+}
+
+// TestOverwritesLeaveRoomForNeighbors takes a small volume far beyond its size.
+func TestOverwritesLeaveRoomForNeighbors(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const size = 16 << 20
+		options := nodetest.Options{Roles: nodetest.OneDataNode, Tmpfs: "size=250m", Extra: "    size: 20MiB\n"}
+		c := nodetest.NewWithVolume(t, options)
+		neighbor := addNeighbor(c)
+		client := c.Mount("4.1", "/data")
+		c.MustWrite(client, "table", make([]byte, size))
+		table := openFile(c, client, "table")
+
+		rounds := 0
+		for ; ; rounds++ {
+			takeSnapshot(c, fmt.Sprint("s", rounds))
+
+			ctx, cancel := context.WithTimeout(c.Context(), 10*time.Second)
+			err := table.Write(ctx, make([]byte, size), 0)
+			cancel()
+			if errors.Is(err, context.DeadlineExceeded) {
+				break
+			}
+			c.Must(err)
+		}
+
+		if rounds < 3 {
+			t.Errorf("the table was overwritten %d times, want at least 3", rounds)
+		}
+		if alert := awaitWaitingWrites(c); alert.Code != "size-limit" {
+			t.Errorf("got the alert %s, want size-limit", alert.Code)
+		}
+		c.MustWrite(neighbor, "new", make([]byte, 2*size))
+	})
+}
+
+// TestRemovalsSpareNeighbors removes files with large attributes under a snapshot, which copies
+// them, on a disk that those attributes have filled.
+func TestRemovalsSpareNeighbors(t *testing.T) {
+	for _, hasFastPart := range []bool{false, true} {
+		nodetest.Subtest(t, fmt.Sprint("fast part ", hasFastPart), func(t *testing.T) {
+			options := nodetest.Options{Roles: nodetest.OneDataNode, Tmpfs: "size=300m"}
+			if hasFastPart {
+				options = withFastPart(options, true /* fastFills */)
+			}
+			c := nodetest.NewWithVolume(t, options)
+			neighbor := addNeighbor(c)
+			c.MustWrite(neighbor, "table", make([]byte, 8<<10))
+			table := openFile(c, neighbor, "table")
+
+			client := c.Mount("4.1", "/data").(*nfsclient.V4)
+			hoarder := &glutton{
+				c:      c,
+				client: client,
+				rand:   rand.New(rand.NewPCG(seed.Value(t), 0)),
+				noise:  seed.Bytes(t, 16<<20),
+				dir:    client.Root(),
+			}
+			c.Must(hoarder.hoard(1 << 30))
+			takeSnapshot(c, "s")
+
+			c.Must(client.ReadDir(c.Context(), client.Root(), false /* attrs */, func(e nfsclient.DirEntry) error {
+				return errors.Join(
+					client.Remove(c.Context(), client.Root(), e.Name),
+					table.Write(c.Context(), make([]byte, 8<<10), 0))
+			}))
+
+			log, err := os.ReadFile(c.Nodes[0].Log)
+			c.Must(err)
+			if regexp.MustCompile("overwriting_stopped=true|the disk is full").Match(log) {
+				t.Error("the removals have used up the reserve")
+			}
+			if err := c.Write(client, "new", make([]byte, 100<<20)); !errors.Is(err, nfsstatus.ErrNoSpace) {
+				t.Errorf("a new file: got %v, want ErrNoSpace, since the snapshot keeps the attributes", err)
+			}
+		})
+	}
+}
