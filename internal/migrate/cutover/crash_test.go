@@ -443,7 +443,7 @@ func (s *search) checkProgress(from state, command command, end result) {
 	// Only the administrator knows whether a block has held since the verification.
 	verified := stage == stageHeld || stage == stageStopped
 	staysParked := slices.ContainsFunc(from.volumes[:s.volumes], func(v modelVolume) bool { return !v.hasAddress })
-	mayAskOld := from.oldAnswers() && !from.volumes[0].hasAddress
+	mayAskOld := from.oldRuns && from.oldHasAddress && !from.volumes[0].hasAddress
 	if s.copy && !s.kernel && command == doSwitch && verified && staysParked && !mayAskOld {
 		if !strings.Contains(fmt.Sprint(end.err), "add --force") {
 			s.t.Fatalf("got the error %v, want a request for --force%s", end.err, end.history)
