@@ -94,14 +94,19 @@ func TestNodesAreClients(t *testing.T) {
 	site.check("a reboot of the leader's machine")
 
 	site.follow("Shut down all three machines", "")
-	for _, name := range ownMountMachines {
-		site.shutDown(name)
-	}
+	site.everywhere("systemctl start app")
+	site.check("unmounting")
+
+	// The last machine still has data to write when the other two would be off.
+	site.run("c", "systemd-run --unit slow --property RequiresMountsFor=/mnt/data --remain-after-exit "+
+		`--property ExecStop="sh -c 'sleep 20; echo saved >/mnt/data/last'" true`)
+	site.shutDown(ownMountMachines...)
 	site.powerOn("c")
 	site.await("c", "systemctl is-active holdfast && [ $(systemctl is-active mnt-data.mount) = activating ]")
 	site.powerOn("a")
 	site.powerOn("b")
 	site.check("a shutdown of all machines")
+	site.run("a", "grep saved /mnt/data/last")
 
 	written := strings.TrimSpace(site.run("a", "cat /run/written"))
 	for _, name := range ownMountMachines {
@@ -234,13 +239,21 @@ func (s ownMounts) writeUnderMemoryPressure() {
 	s.run("b", script)
 }
 
-// shutDown powers a machine off, and checks that systemd has had to give up on nothing.
-func (s ownMounts) shutDown(name string) {
+// shutDown powers machines off, and checks that systemd has had to give up on nothing.
+func (s ownMounts) shutDown(names ...string) {
 	s.t.Helper()
-	s.run(name, "systemctl log-target console")
 	began := time.Now()
-	_, _ = s.ssh(name, "systemctl poweroff") // the connection may end first
+	for _, name := range names {
+		s.run(name, "systemctl log-target console")
+		_, _ = s.ssh(name, "systemctl poweroff") // the connection may end first
+	}
+	for _, name := range names {
+		s.awaitOff(name, began)
+	}
+}
 
+func (s ownMounts) awaitOff(name string, began time.Time) {
+	s.t.Helper()
 	kernel := s.guests[name]
 	hung := time.AfterFunc(8*time.Minute, func() { _ = syscall.Kill(-kernel.Process.Pid, syscall.SIGKILL) })
 	defer hung.Stop()

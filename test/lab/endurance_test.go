@@ -192,7 +192,7 @@ func startDatabase(t *testing.T, guest *Guest) *database {
 
 	sh(t, guest, `cd /tmp; (until [ -e enough ]; do
 	`+db.as+`pg_ctl -D /mnt/pg status || `+db.start("/mnt/pg")+` || true
-	`+db.as+`pgbench -h /tmp -n -T 10 -c 2 -R 20 postgres || sleep 1
+	`+db.as+`pgbench -h /tmp -n -t 100 -c 2 -R 20 postgres || sleep 1
 done; touch ended) >/tmp/bench 2>&1 </dev/null &`)
 	return db
 }
@@ -222,8 +222,11 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 			runs, committed, found, committed, committed+2*runs)
 	}
 
-	const expected = "No space left|database system is|terminating connection|due to administrator command|current " +
-		"transaction is aborted|checkpoint request failed"
+	expected := "No space left|database system is|terminating connection|due to administrator command|current " +
+		"transaction is aborted"
+	if sh(db.t, db.g, "grep -m1 'No space left' /tmp/log || true") != "" {
+		expected += "|checkpoint request failed"
+	}
 	if bad := sh(db.t, db.g, "grep -E 'ERROR|FATAL|PANIC' /tmp/log | grep -vE '"+expected+"' | head"); bad != "" {
 		db.t.Errorf("PostgreSQL has logged unexpected errors:\n%s", bad)
 	}

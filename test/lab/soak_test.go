@@ -82,12 +82,18 @@ func TestSoak(t *testing.T) {
 	usage := make([][3]resourceUsage, len(cluster.Nodes))
 	clients := 0
 	for third := range 3 {
-		for range *soakFor / 3 / every { // the same work in each third, however busy the machine is
+		steps := *soakFor / 3 / every // the same work in each third, however busy the machine is
+		for step := range steps {
 			<-pace.C
 			clients++
 			version := []string{"3", "4.1"}[clients%2]
 			useOnce(t, nfsclient.Config{Address: cluster.Addr, Export: demo.Export, Version: version})
 			for i, pid := range cluster.PIDs() {
+				if step == steps*2/3 {
+					// The lowest use of the disk must be a late one, or a leak could begin after
+					// it.
+					usage[i][third].diskMB = 0
+				}
 				usage[i][third].record(t, pid, cluster.Nodes[i].Dir)
 			}
 		}

@@ -435,6 +435,13 @@ func (s *search) addFaults(from state, command command, point int) {
 	}
 }
 
+// force repeats a switch that has asked for --force.
+func (s *search) force(refused result) result {
+	s.options.Force = true
+	defer func() { s.options.Force = false }()
+	return s.run(refused.state, doSwitch, nil)
+}
+
 // checkProgress checks that an undisturbed command fails only for a good reason, and that its
 // advice then gets the clients a server.
 func (s *search) checkProgress(from state, command command, end result) {
@@ -448,9 +455,7 @@ func (s *search) checkProgress(from state, command command, end result) {
 		if !strings.Contains(fmt.Sprint(end.err), "add --force") {
 			s.t.Fatalf("got the error %v, want a request for --force%s", end.err, end.history)
 		}
-		s.options.Force = true
-		end = s.run(end.state, doSwitch, nil)
-		s.options.Force = false
+		end = s.force(end)
 	}
 
 	written := slices.ContainsFunc(from.volumes[:], func(v modelVolume) bool { return v.written })
@@ -468,6 +473,9 @@ func (s *search) checkProgress(from state, command command, end result) {
 	}
 	if end.outcome.Next == NextResume {
 		end = s.run(end.state, doSwitch, nil)
+		if !s.kernel && strings.Contains(fmt.Sprint(end.err), "add --force") {
+			end = s.force(end)
+		}
 	}
 
 	var want []Advice

@@ -43,6 +43,8 @@ type glutton struct {
 	dir    nfsclient.Handle
 	names  []string
 	made   int
+	// withAttributes lists the files that may have large attributes.
+	withAttributes []nfsclient.Handle
 	// refused counts the operations that ended in NOSPC, and done those that succeeded.
 	refused, done map[string]int
 }
@@ -88,6 +90,7 @@ func (g *glutton) create(size int) error {
 const xattrBytes = 65000
 
 func (g *glutton) setXattr(handle nfsclient.Handle, name string) error {
+	g.withAttributes = append(g.withAttributes, handle)
 	return g.client.Do(g.c.Context(), handle, handle, opSetXattr, func(e *xdr.Encoder) {
 		e.Uint32(0) // SETXATTR4_EITHER
 		e.String(name)
@@ -240,12 +243,15 @@ func (g *glutton) clean() error {
 			return removeErr
 		}
 
-		_, attr, err := g.client.Lookup(ctx, g.dir, e.Name)
+		handle, attr, err := g.client.Lookup(ctx, g.dir, e.Name)
 		if err != nil {
 			return err
 		}
 		if attr.Type == nfsclient.TypeDir || attr.Nlink == 1 {
 			return fmt.Errorf("remove %s, which has no other name: %w", e.Name, removeErr)
+		}
+		if !slices.Contains(g.withAttributes, handle) {
+			return fmt.Errorf("remove %s, which has no large attributes: %w", e.Name, removeErr)
 		}
 		g.c.T.Logf("the hard link %s cannot be removed yet", e.Name)
 		return nil
