@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"net"
@@ -42,8 +43,9 @@ Exit code: 0 when the node may stop.`,
 
 // stoppingMachine implements shutdown.Host.
 type stoppingMachine struct {
-	node     *peerapi.Client
-	aborting sync.Map // has the mount points for which an abort is running
+	node *peerapi.Client
+	// aborting and retrying have the mount points for which such a call is running.
+	aborting, retrying sync.Map
 }
 
 func (m *stoppingMachine) Announce(ctx context.Context) (shutdown.View, error) {
@@ -65,15 +67,31 @@ func (*stoppingMachine) Reaches(ctx context.Context, server netip.AddrPort) bool
 	return err == nil
 }
 
+// Abort uses MNT_FORCE, which fails the waiting requests even if the mount is busy.
 func (m *stoppingMachine) Abort(mount shutdown.Mount) {
-	if _, running := m.aborting.LoadOrStore(mount.Point, true); running {
+	unmountInBackground(&m.aborting, mount.Point, unix.MNT_FORCE)
+}
+
+func (m *stoppingMachine) RetryUnmount(ctx context.Context, mount shutdown.Mount) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+
+	// systemd tries once, and then has no job for the mount.
+	job, err := platform.Command(ctx, "systemctl", "show", "--property=Job", "--value", "--", mount.Point).Output()
+	if err == nil && len(bytes.TrimSpace(job)) == 0 {
+		unmountInBackground(&m.retrying, mount.Point, 0 /* flags */)
+	}
+}
+
+// unmountInBackground starts to unmount a directory, unless running has it.
+func unmountInBackground(running *sync.Map, dir string, flags int) {
+	if _, found := running.LoadOrStore(dir, true); found {
 		return
 	}
 
-	// The call can hang, and then ends with the process. MNT_FORCE fails the waiting requests even
-	// if the mount is busy.
+	// The call can hang, and then ends with the process.
 	go func() {
-		defer m.aborting.Delete(mount.Point)
-		_ = unix.Unmount(mount.Point, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW)
+		defer running.Delete(dir)
+		_ = unix.Unmount(dir, flags|unix.UMOUNT_NOFOLLOW)
 	}()
 }

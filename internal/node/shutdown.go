@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"os"
+	"slices"
 	"time"
 
 	"holdfast/internal/admin/apiserver"
@@ -20,16 +21,22 @@ func (n *Node) shutdownView(ctx context.Context, announce bool) (shutdown.View, 
 	}
 
 	state := n.state()
-	view := shutdown.View{Nodes: len(state.Nodes)}
+	view := shutdown.View{Self: shutdown.Machine{Node: n.id.Name, ShuttingDown: n.shuttingDown.Load()}}
 	for i := range state.Volumes {
-		view.Servers = append(view.Servers, state.Volumes[i].Spec.MountAddrs()...)
+		spec := &state.Volumes[i].Spec
+		volume := shutdown.Volume{Name: spec.Name, Servers: spec.MountAddrs()}
+		for _, node := range state.Nodes {
+			// A failover group runs while the cluster has its majority.
+			if spec.Group != "" || slices.Contains(state.Volumes[i].Members, node.Number) {
+				volume.Voters = append(volume.Voters, node.Name)
+			}
+		}
+		view.Volumes = append(view.Volumes, volume)
 	}
 
 	table, _ := os.ReadFile("/proc/self/mounts") // without it, the other machines do not wait
-	view.Self = shutdown.Machine{
-		Node:         n.id.Name,
-		ShuttingDown: n.shuttingDown.Load(),
-		Mounts:       len(shutdown.MountsOf(string(table), view.Servers)) > 0,
+	for _, mount := range shutdown.MountsOf(string(table), view.Volumes) {
+		view.Self.Mounts = append(view.Self.Mounts, mount.Volume)
 	}
 	if announce {
 		view.Others = n.otherMachines(ctx, state)

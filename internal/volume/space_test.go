@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"slices"
 	"testing"
 
 	"holdfast/internal/base/cause"
@@ -349,6 +350,19 @@ func TestOverwritesAtLimits(t *testing.T) {
 						limit, sharer, tt, written, status)
 				}
 			}
+
+			// A write that begins in the hole fails, but what it overwrites is stored.
+			data := noise(3, 3*size)
+			var ino schema.Ino
+			status := node.at("/x/f", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+				ino = inode.Ino
+				_, _, status := tx.Files.WriteSome(nil, inode, size, data)
+				return status
+			})
+			if status != nfsstatus.ErrNoSpace {
+				t.Errorf("at %s, with blocks shared by %s: a write from the hole got %v", limit, sharer, status)
+			}
+			node.wantData(ino, size, slices.Concat(make([]byte, size), data[size:2*size]))
 		}
 	}
 }

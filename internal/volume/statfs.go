@@ -114,9 +114,9 @@ type WriteOutlook uint8
 
 // The values of WriteOutlook.
 const (
-	WriteProceeds WriteOutlook = iota // at least its beginning overwrites, and there is room for that
+	WriteProceeds WriteOutlook = iota // at least a part of it overwrites, and there is room for that
 	WriteWaits                        // it overwrites, but there is no room for now
-	WriteGrows                        // it needs space for its first byte, or is invalid
+	WriteGrows                        // all of it needs new space, or it is invalid
 )
 
 // ForeseeWrite returns the outlook of the first WRITE of a call, if it were applied now with room.
@@ -157,11 +157,11 @@ func (tx *Tx) foreseeWrite(inode *schema.Inode, off, end uint64) WriteOutlook {
 		return WriteProceeds
 	}
 
-	end = tx.Files.OverwriteEnd(inode, off, end)
-	if end == off {
+	parts, sharedBytes := tx.Files.Overwritten(inode, off, end)
+	if len(parts) == 0 {
 		return WriteGrows
 	}
-	if _, bytes := tx.Files.BytesNeeded(inode, off, end); !space.FitsOverwrite(bytes, inode) {
+	if !space.FitsOverwrite(sharedBytes, inode) {
 		return WriteWaits
 	}
 	return WriteProceeds

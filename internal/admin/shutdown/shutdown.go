@@ -9,10 +9,12 @@
 package shutdown
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -26,9 +28,9 @@ const (
 	// followTime is how long a node without which there is no majority waits for another machine to
 	// begin its shutdown. Scripts and UPS daemons tell the machines one after the other.
 	followTime = time.Minute
-	// outageTime is how long a volume may be unreachable before its mounts are given up, and
-	// deadTime the same if it has been so from the start. The first allows for failovers.
-	outageTime, deadTime = 30 * time.Second, 3 * time.Second
+	// outageTime is how long a volume may be unreachable before its mounts are given up. It allows
+	// for the slowest failovers.
+	outageTime = time.Minute
 
 	pollInterval = 500 * time.Millisecond
 )
@@ -37,18 +39,24 @@ const (
 type Machine struct {
 	Node         string `json:"node"`
 	ShuttingDown bool   `json:"shutting_down,omitempty"`
-	// Mounts means that the machine has mounted one of the cluster's volumes.
-	Mounts bool `json:"mounts,omitempty"`
+	// Mounts lists the volumes that the machine has mounted.
+	Mounts []string `json:"mounts,omitempty"`
+}
+
+// Volume is a volume of the cluster.
+type Volume struct {
+	Name    string           `json:"name"`
+	Servers []netip.AddrPort `json:"servers"`
+	// Voters lists the nodes of which it needs a majority.
+	Voters []string `json:"voters"`
 }
 
 // View is what a node knows about a shutdown.
 type View struct {
 	Self Machine `json:"self"`
-	// Others has the other nodes that have responded, and Nodes counts all nodes.
-	Others []Machine `json:"others,omitempty"`
-	Nodes  int       `json:"nodes"`
-	// Servers lists the addresses of the cluster's volumes.
-	Servers []netip.AddrPort `json:"servers,omitempty"`
+	// Others has the other nodes that have responded.
+	Others  []Machine `json:"others,omitempty"`
+	Volumes []Volume  `json:"volumes,omitempty"`
 }
 
 // neededBy returns the name of a node whose machine needs this one to keep running, or "". elapsed
@@ -57,46 +65,73 @@ type View struct {
 // Each machine announces its shutdown before it asks the others. Of two that shut down together, at
 // least one therefore knows of the other.
 func (v *View) neededBy(elapsed time.Duration) string {
-	staying := 0
-	for _, other := range v.Others {
-		if !other.ShuttingDown {
-			staying++
+	for _, volume := range v.Volumes {
+		if v.survives(volume) {
+			continue
 		}
-	}
-	if majorityStays := 2*staying > v.Nodes; majorityStays {
-		return ""
-	}
-
-	for _, other := range v.Others {
-		if other.Mounts && (other.ShuttingDown || elapsed < followTime) {
-			return other.Node
+		for _, other := range v.Others {
+			if slices.Contains(other.Mounts, volume.Name) && (other.ShuttingDown || elapsed < followTime) {
+				return other.Node
+			}
 		}
 	}
 	return ""
 }
 
+// survives reports whether a volume can do without this node once the shutdowns are over.
+func (v *View) survives(volume Volume) bool {
+	staying := 0
+	for _, other := range v.Others {
+		if !other.ShuttingDown && slices.Contains(volume.Voters, other.Node) {
+			staying++
+		}
+	}
+	return 2*staying > len(volume.Voters) || !slices.Contains(volume.Voters, v.Self.Node)
+}
+
 // Mount is an NFS mount of a volume.
 type Mount struct {
 	Point  string
+	Volume string
 	Server netip.AddrPort
 }
 
-// MountsOf returns the mounts of the given servers in a table like /proc/self/mounts.
-func MountsOf(table string, servers []netip.AddrPort) (mounts []Mount) {
+// MountsOf returns the mounts of the given volumes in a table like /proc/self/mounts.
+func MountsOf(table string, volumes []Volume) (mounts []Mount) {
+	names := map[netip.AddrPort]string{}
+	for _, volume := range volumes {
+		for _, server := range volume.Servers {
+			names[server] = volume.Name
+		}
+	}
+
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)
 		if len(fields) < 4 || !strings.HasPrefix(fields[2], "nfs") {
 			continue
 		}
-
-		options := strings.Split(fields[3], ",")
-		isServer := func(server netip.AddrPort) bool { return slices.Contains(options, "addr="+server.Addr().String()) }
-		if i := slices.IndexFunc(servers, isServer); i >= 0 {
-			mounts = append(mounts, Mount{Point: unescape.Replace(fields[1]), Server: servers[i]})
+		if server := serverOf(fields[3]); names[server] != "" {
+			mounts = append(mounts, Mount{Point: unescape.Replace(fields[1]), Volume: names[server], Server: server})
 		}
 	}
 	return mounts
+}
+
+// serverOf returns the server in the options of an NFS mount. It is invalid if they name none.
+func serverOf(options string) netip.AddrPort {
+	const nfsPort = 2049
+	var addr netip.Addr
+	var port uint64
+	for option := range strings.SplitSeq(options, ",") {
+		switch name, value, _ := strings.Cut(option, "="); name {
+		case "addr":
+			addr, _ = netip.ParseAddr(value)
+		case "port":
+			port, _ = strconv.ParseUint(value, 10, 16)
+		}
+	}
+	return netip.AddrPortFrom(addr, uint16(cmp.Or(port, nfsPort)))
 }
 
 // Host is the machine that is shutting down.
@@ -109,6 +144,9 @@ type Host interface {
 	Reaches(ctx context.Context, server netip.AddrPort) bool
 	// Abort fails the requests of a mount that are waiting for its server. It must not block.
 	Abort(mount Mount)
+	// RetryUnmount unmounts a mount that the service manager has given up on because it was busy,
+	// if it no longer is. It does nothing to others, which programs may still need.
+	RetryUnmount(ctx context.Context, mount Mount)
 }
 
 // Await returns when the local node may stop: when no mount of its own machine or of another one
@@ -120,7 +158,7 @@ func Await(ctx context.Context, host Host, log *slog.Logger) {
 	began := time.Now()
 	var view View
 	var said string
-	reachedAt := map[netip.AddrPort]time.Time{}
+	unreachableSince := map[netip.AddrPort]time.Time{}
 	for {
 		// If the node has failed meanwhile, the mounts still need watching.
 		latest, err := host.Announce(ctx)
@@ -133,11 +171,16 @@ func Await(ctx context.Context, host Host, log *slog.Logger) {
 		if node := view.neededBy(time.Since(began)); node != "" {
 			reason = "keeping the node running, because the machine of node " + node + " still has a volume mounted"
 		}
-		for _, mount := range MountsOf(host.MountTable(), view.Servers) {
+		for _, mount := range MountsOf(host.MountTable(), view.Volumes) {
 			reason = "waiting until " + mount.Point + " is unmounted"
-			if host.Reaches(ctx, mount.Server) {
-				reachedAt[mount.Server] = time.Now()
-			} else if isLost(reachedAt[mount.Server], began) {
+			since, wasUnreachable := unreachableSince[mount.Server]
+			switch {
+			case host.Reaches(ctx, mount.Server):
+				delete(unreachableSince, mount.Server)
+				host.RetryUnmount(ctx, mount)
+			case !wasUnreachable:
+				unreachableSince[mount.Server] = time.Now()
+			case time.Since(since) > outageTime:
 				reason = "the volume at " + mount.Point + " is not served, so what has not been written to it is lost"
 				host.Abort(mount)
 			}
@@ -151,13 +194,4 @@ func Await(ctx context.Context, host Host, log *slog.Logger) {
 			return
 		}
 	}
-}
-
-// isLost reports whether to give up a server that is unreachable. reachedAt is zero if it has not
-// been reached since the shutdown began.
-func isLost(reachedAt, began time.Time) bool {
-	if reachedAt.IsZero() {
-		return time.Since(began) > deadTime
-	}
-	return time.Since(reachedAt) > outageTime
 }

@@ -11,7 +11,10 @@ import (
 	"time"
 )
 
-var server = netip.MustParseAddrPort("10.0.0.50:2049")
+var (
+	server  = netip.MustParseAddrPort("10.0.0.50:2049")
+	volumes = []Volume{{Name: "main", Servers: []netip.AddrPort{server}, Voters: []string{"a", "b", "c"}}}
+)
 
 // site is three machines with a node and a mount each.
 type site struct {
@@ -21,6 +24,7 @@ type site struct {
 
 type machine struct {
 	site                           *site
+	name                           string
 	shuttingDown, unmounted, isOff bool
 	aborted                        bool
 }
@@ -42,13 +46,16 @@ func (m *machine) locked(f func()) {
 }
 
 func (m *machine) Announce(context.Context) (view View, _ error) {
-	view = View{Nodes: 3, Servers: []netip.AddrPort{server}}
+	view = View{Self: Machine{Node: m.name}, Volumes: volumes}
 	m.locked(func() {
 		m.shuttingDown = true
 		for i := range m.site.machines {
 			if other := &m.site.machines[i]; other != m && !other.isOff {
-				view.Others = append(view.Others,
-					Machine{Node: "other", ShuttingDown: other.shuttingDown, Mounts: !other.unmounted})
+				described := Machine{Node: volumes[0].Voters[i], ShuttingDown: other.shuttingDown}
+				if !other.unmounted {
+					described.Mounts = []string{"main"}
+				}
+				view.Others = append(view.Others, described)
 			}
 		}
 	})
@@ -70,6 +77,8 @@ func (m *machine) Reaches(context.Context, netip.AddrPort) (served bool) {
 }
 
 func (m *machine) Abort(Mount) { m.locked(func() { m.aborted = true }) }
+
+func (*machine) RetryUnmount(context.Context, Mount) {}
 
 // unmount takes some time to stop the programs, and then needs the volume or an abort.
 func (m *machine) unmount(takes time.Duration) {
@@ -94,7 +103,7 @@ func TestAwait(t *testing.T) {
 		{"all at once", []time.Duration{0, 0, 0}, []time.Duration{0, s, 200 * s}, 202 * s, false},
 		{"one after the other", []time.Duration{0, 50 * s, 100 * s}, []time.Duration{s, s, 90 * s}, 192 * s, false},
 		{"two, and then the third", []time.Duration{0, 0, 20 * s}, []time.Duration{s, s, 90 * s}, 112 * s, false},
-		{"the last one much later", []time.Duration{0, 0, 300 * s}, []time.Duration{s, s, s}, 306 * s, true},
+		{"the last one much later", []time.Duration{0, 0, 300 * s}, []time.Duration{s, s, s}, 363 * s, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -104,6 +113,7 @@ func TestAwait(t *testing.T) {
 				for i := range tt.begins {
 					m := &all.machines[i]
 					m.site = all
+					m.name = volumes[0].Voters[i]
 					running.Go(func() {
 						time.Sleep(tt.begins[i])
 						running.Go(func() { m.unmount(tt.takes[i]) })
@@ -125,13 +135,28 @@ func TestAwait(t *testing.T) {
 	}
 }
 
+// TestMajorityOfVolume has a volume on three of five nodes, of which the second now shuts down.
+func TestMajorityOfVolume(t *testing.T) {
+	view := View{
+		Self: Machine{Node: "b"},
+		Others: []Machine{
+			{Node: "a", ShuttingDown: true}, {Node: "c"}, {Node: "d", Mounts: []string{"main"}}, {Node: "e"},
+		},
+		Volumes: volumes,
+	}
+	if got := view.neededBy(0); got != "d" {
+		t.Errorf("node b is needed by %q, want d", got)
+	}
+}
+
 func TestMountsOf(t *testing.T) {
 	const table = `/dev/vda / ext4 rw 0 0
 nas:/x /mnt/other nfs rw,addr=10.0.0.5 0 0
+files:/x /mnt/port nfs4 rw,port=2050,addr=10.0.0.50 0 0
 files:/data /mnt/my\040data nfs4 rw,clientaddr=10.0.0.11,addr=10.0.0.50 0 0
 `
-	got := MountsOf(table, []netip.AddrPort{server})
-	if want := []Mount{{Point: "/mnt/my data", Server: server}}; !slices.Equal(got, want) {
+	got := MountsOf(table, volumes)
+	if want := []Mount{{Point: "/mnt/my data", Volume: "main", Server: server}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -80,10 +80,16 @@ func (m *otherMachine) attach(t *testing.T, bridge, port, gateway string, prefix
 // sees.
 func (m *otherMachine) sourceSeen(t *testing.T, from string, listener net.Listener) string {
 	t.Helper()
+	return m.connect(t, &net.TCPAddr{IP: net.ParseIP(from)}, listener).IP.String()
+}
+
+// connect is like sourceSeen, but with ports.
+func (m *otherMachine) connect(t *testing.T, from *net.TCPAddr, listener net.Listener) *net.TCPAddr {
+	t.Helper()
 	var conn net.Conn
 	var err error
 	m.do(func() {
-		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: time.Minute}
+		dialer := net.Dialer{LocalAddr: from, Timeout: time.Minute}
 		conn, err = dialer.Dial("tcp", listener.Addr().String())
 	})
 	if err != nil {
@@ -96,7 +102,7 @@ func (m *otherMachine) sourceSeen(t *testing.T, from string, listener net.Listen
 		t.Fatal(err)
 	}
 	defer accepted.Close()
-	return accepted.RemoteAddr().(*net.TCPAddr).IP.String()
+	return accepted.RemoteAddr().(*net.TCPAddr)
 }
 
 func listenAt(t *testing.T, addr string) net.Listener {
@@ -132,7 +138,11 @@ func TestGuests(t *testing.T) {
 	const firewall = `nft -f - <<-EOF
 		flush ruleset
 		table ip site {
-			chain out { type nat hook postrouting priority srcnat; ip saddr 192.168.122.0/25 oif br0 masquerade; }
+			chain out {
+				type nat hook postrouting priority srcnat
+				ip saddr ` + fresh + ` oif br0 meta l4proto tcp masquerade to :1024-65535
+				ip saddr 192.168.122.0/25 oif br0 masquerade
+			}
 			chain through { type filter hook forward priority filter; ip saddr ` + barred + ` drop; }
 		}
 	EOF`
@@ -149,7 +159,7 @@ func TestGuests(t *testing.T) {
 
 	host, manager := newKernelManager(t, volume+"/24")
 	ruleset := func() string {
-		out, _ := exec.Command("nft", "list", "table", "ip", guestTable).Output() // it may not exist
+		out, _ := exec.Command("nft", "list", "table", "ip", "holdfast_10_9_0_100").Output() // it may not exist
 		return string(out)
 	}
 	eventually(t, "the host has learned the guest's source", func() bool {
@@ -164,6 +174,13 @@ func TestGuests(t *testing.T) {
 	for from, want := range map[string]string{known: hostAddr, fresh: hostAddr, routed: routed, barred: barred} {
 		if got := guest.sourceSeen(t, from, here); got != want {
 			t.Errorf("the guest %s connects as %s, want %s", from, got, want)
+		}
+	}
+	for from, staysPrivileged := range map[string]bool{known: true, fresh: false} {
+		got := guest.connect(t, &net.TCPAddr{IP: net.ParseIP(from), Port: 700}, here)
+		if got.IP.String() != hostAddr || (got.Port < 1024) != staysPrivileged {
+			t.Errorf("the guest %s connects from port 700 as %v, want a privileged port of the host: %t",
+				from, got, staysPrivileged)
 		}
 	}
 	if got := peer.sourceSeen(t, "10.9.0.2", here); got != "10.9.0.2" {

@@ -23,15 +23,13 @@ import (
 )
 
 const (
-	guestTable = "holdfast"
 	// trialTOS is DSCP 7, which no standard class of traffic uses.
 	trialTOS = 7 << 2
 	// nftTimeout bounds one run of nft(8).
 	nftTimeout = 30 * time.Second
 )
 
-// guestRules carries out what guests.go describes. Its arguments are the floating addresses and the
-// indexes of the interfaces that face their networks.
+// guestRules carries out what guests.go describes. guestScript fills in the words with a $.
 //
 // While another machine has the address, the chain "learn" sees how each guest's packets leave, so
 // that a takeover costs the guest nothing. A guest that is not known yet gets a trial: "try" marks
@@ -39,40 +37,87 @@ const (
 // through the firewall and NAT. "learn" sees the result, and drops the packet. "apply" then
 // translates the guest's retransmission, a second later, in the same way.
 //
-// The timeout of "sources" is how long it may take until a change of the machine's rules applies to
-// new connections. That of "tried" is how often a guest that those keep out is tried.
+// Exports trust source ports below 1024, so connections from those are learned separately. libvirt
+// demotes them to higher ports, and Docker does not.
+//
+// The timeout of a map is how long it may take until a change of the machine's rules applies to new
+// connections. That of a set is how often a guest that those rules keep out is tried.
 const guestRules = `
-table ip ` + guestTable + ` {
-	set addresses { type ipv4_addr; elements = { %s }; }
-	set facing { type iface_index; elements = { %s }; }
-	map sources {
-		type ipv4_addr . ipv4_addr . inet_proto . inet_service : ipv4_addr
-		flags dynamic, timeout; timeout 10m; size 65536
-	}
-	set tried {
-		type ipv4_addr . ipv4_addr . inet_proto . inet_service
-		flags dynamic, timeout; timeout 10s; size 65536
-	}
+table ip $table {
+	set addresses { type ipv4_addr; elements = { $addresses }; }
+	set facing { type iface_index; elements = { $facing }; }
+	map unprivileged { type $type : ipv4_addr; $filled; timeout 10m; }
+	map privileged { type $type : ipv4_addr; $filled; timeout 10m; }
+	map demoted { type $type : ipv4_addr; $filled; timeout 10m; }
+	set tried_unprivileged { type $type; $filled; timeout 10s; }
+	set tried_privileged { type $type; $filled; timeout 10s; }
 
 	chain try {
 		type filter hook prerouting priority mangle
-		ip daddr @addresses ct state new iif != @facing meta iifkind "bridge" fib daddr type local \
-			ip saddr . ip daddr . meta l4proto . th dport != @sources \
-			ip saddr . ip daddr . meta l4proto . th dport != @tried \
-			add @tried { ip saddr . ip daddr . meta l4proto . th dport } \
-			ip dscp set 7
+		ip daddr != @addresses accept
+		ct state != new accept
+		iif @facing accept
+		meta iifkind "bridge" fib daddr type local goto try_guest
+	}
+	chain try_guest {
+		th sport >= 1024 $key != @unprivileged $key != @tried_unprivileged \
+			add @tried_unprivileged { $key } ip dscp set 7
+		th sport < 1024 $key != @privileged $key != @demoted $key != @tried_privileged \
+			add @tried_privileged { $key } ip dscp set 7
 	}
 	chain learn {
 		type filter hook postrouting priority srcnat + 100
-		ip daddr @addresses add @sources { ct original ip saddr . ip daddr . meta l4proto . th dport : ip saddr }
-		ip daddr @addresses ip dscp 7 fib daddr type local drop
+		ip daddr != @addresses accept
+		$ported ct original proto-src >= 1024 add @unprivileged { ct original $key : ip saddr }
+		$ported ct original proto-src < 1024 th sport < 1024 add @privileged { ct original $key : ip saddr }
+		$ported ct original proto-src < 1024 th sport >= 1024 add @demoted { ct original $key : ip saddr }
+		ip dscp 7 fib daddr type local drop
 	}
 	chain apply {
 		type nat hook input priority 200
-		ip daddr @addresses iif != @facing snat to ip saddr . ip daddr . meta l4proto . th dport map @sources
+		ip daddr != @addresses accept
+		iif @facing accept
+		$ported th sport >= 1024 snat to $key map @unprivileged
+		$ported th sport < 1024 snat to $key map @demoted : 1024-65535
+		$ported th sport < 1024 snat to $key map @privileged
 	}
 }
 `
+
+// guestTable returns the name of the table for some addresses. A node and its failover groups are
+// separate processes, which each need their own.
+func guestTable(faced []facedAddress) string {
+	return "holdfast_" + strings.ReplaceAll(faced[0].ip.String(), ".", "_")
+}
+
+// guestScript returns the input for nft(8) that replaces the table for former with that for faced,
+// in one transaction. Either may be empty.
+func guestScript(former, faced []facedAddress) (script string) {
+	for _, addresses := range [][]facedAddress{former, faced} {
+		if len(addresses) > 0 {
+			// Adding it first keeps the removal from failing.
+			script += fmt.Sprintf("add table ip %[1]s\ndelete table ip %[1]s\n", guestTable(addresses))
+		}
+	}
+	if len(faced) == 0 {
+		return script
+	}
+
+	var addresses, facing []string
+	for _, address := range faced {
+		addresses = append(addresses, address.ip.String())
+		facing = append(facing, strconv.Itoa(address.facing))
+	}
+	return script + strings.NewReplacer(
+		"$table", guestTable(faced),
+		"$addresses", strings.Join(addresses, ", "),
+		"$facing", strings.Join(facing, ", "),
+		"$key", "ip saddr . ip daddr . meta l4proto . th dport",
+		"$type", "ipv4_addr . ipv4_addr . inet_proto . inet_service",
+		"$filled", "flags dynamic, timeout; size 65536",
+		"$ported", "meta l4proto { tcp, udp }",
+	).Replace(guestRules)
+}
 
 func (k *kernel) translateGuests(faced []facedAddress) error {
 	// The rules need connection tracking, which would burden a machine that has no other use for
@@ -85,9 +130,9 @@ func (k *kernel) translateGuests(faced []facedAddress) error {
 	}
 
 	// A firewall's reload removes all tables.
-	if !slices.Equal(faced, k.translated) || !hasGuestTable() {
-		if err := replaceGuestTable(faced); err != nil {
-			return fmt.Errorf("change the nftables table %s: %w", guestTable, err)
+	if !slices.Equal(faced, k.translated) || !hasTable(guestTable(faced)) {
+		if err := runNft(guestScript(k.translated, faced)); err != nil {
+			return fmt.Errorf("change the rules for guests: %w", err)
 		}
 	}
 
@@ -127,31 +172,18 @@ func trialRoute(address facedAddress) *netlink.Route {
 	}
 }
 
-// hasGuestTable asks the kernel directly, since it is called too often to start a program.
-func hasGuestTable() bool {
+// hasTable asks the kernel directly, since it is called too often to start a program.
+func hasTable(name string) bool {
 	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETTABLE, 0 /* flags */)
 	request.AddData(&nl.Nfgenmsg{NfgenFamily: unix.NFPROTO_IPV4, Version: nl.NFNETLINK_V0})
-	request.AddData(nl.NewRtAttr(unix.NFTA_TABLE_NAME, nl.ZeroTerminated(guestTable)))
+	request.AddData(nl.NewRtAttr(unix.NFTA_TABLE_NAME, nl.ZeroTerminated(name)))
 	_, err := request.Execute(unix.NETLINK_NETFILTER, 0 /* any type of reply */)
 	return err == nil
 }
 
-// replaceGuestTable replaces the table in one transaction, or removes it if faced is empty.
-//
-// It runs the machine's own nft(8), so that the table has only what that version can list. Rules
-// that were built in another way can make "nft list ruleset" crash.
-func replaceGuestTable(faced []facedAddress) error {
-	// Adding it first keeps the removal from failing.
-	script := fmt.Sprintf("add table ip %[1]s\ndelete table ip %[1]s\n", guestTable)
-	if len(faced) > 0 {
-		var addresses, facing []string
-		for _, address := range faced {
-			addresses = append(addresses, address.ip.String())
-			facing = append(facing, strconv.Itoa(address.facing))
-		}
-		script += fmt.Sprintf(guestRules, strings.Join(addresses, ", "), strings.Join(facing, ", "))
-	}
-
+// runNft runs a script with the machine's own nft(8), so that the tables have only what that
+// version can list. Rules that were built in another way can make "nft list ruleset" crash.
+func runNft(script string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), nftTimeout)
 	defer cancel()
 

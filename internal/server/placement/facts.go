@@ -198,7 +198,7 @@ func (f *Facts) hasMoreCPU(m Member) bool {
 		return false
 	case f.CPU.Throttled:
 		// Bursts can exhaust a quota that is far above the average use.
-		return m.cpuLimit >= 2*f.CPU.Limit
+		return m.cpuLimit >= 2*f.CPU.Limit && m.cpuAvailable >= 2*f.CPU.Used
 	}
 	return m.cpuAvailable >= 2*f.CPU.Used
 }

@@ -152,54 +152,106 @@ func (fd *Files) Write(
 	if status := fd.admitWrite(inode, off, end); status != nfsstatus.OK {
 		return nil, status
 	}
+	return fd.store(cred, inode, off, data, Part{Off: off, End: end})
+}
+
+// Part is the bytes [Off, End) of a file.
+type Part struct{ Off, End uint64 }
+
+// store writes the given parts of data, which begins at off. Their space has been admitted.
+func (fd *Files) store(
+	cred *schema.Cred, inode *schema.Inode, off uint64, data []byte, parts ...Part,
+) (*schema.Inode, nfsstatus.Status) {
 	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
 		return nil, status
 	}
 
 	updated := *inode
-	if status := fd.WriteData(&updated, off, data); status != nfsstatus.OK {
-		return nil, status
+	written := 0
+	for _, part := range parts {
+		if status := fd.WriteData(&updated, part.Off, data[part.Off-off:part.End-off]); status != nfsstatus.OK {
+			return nil, status
+		}
+		written += int(part.End - part.Off)
 	}
 
 	if cred != nil && cred.UID != 0 {
 		updated.Mode = schema.WithoutPrivileges(cred, updated.Mode, updated.GID)
 	}
 	fd.markWritten(&updated)
-	fd.tx.Base.OnIO(0 /* read */, len(data))
-	fd.BytesWritten += uint32(len(data))
+	fd.tx.Base.OnIO(0 /* read */, written)
+	fd.BytesWritten += uint32(written)
 	return &updated, nfsstatus.OK
 }
 
 // WriteSome is like Write for a protocol that allows short writes, and also returns how many bytes
-// it has written. If there is no space for data to extend the file or to fill a hole, it writes the
-// leading part that only overwrites. Clients merge neighboring pages into one request, and would
-// otherwise drop the overwritten ones together with the new ones.
+// it has written. Clients merge neighboring pages into one request, and drop them all after an
+// error. So if there is no space for data to extend the file or to fill a hole, WriteSome still
+// writes the parts that only overwrite. A leading part is a short write. If the data begins in a
+// hole, the result is the error, although the later parts have been written.
 func (fd *Files) WriteSome(
 	cred *schema.Cred, inode *schema.Inode, off uint64, data []byte,
 ) (*schema.Inode, int, nfsstatus.Status) {
-	updated, status := fd.Write(cred, inode, off, data)
-	lacksSpace := status == nfsstatus.ErrNoSpace || status == nfsstatus.ErrDQuot
+	updated, refusal := fd.Write(cred, inode, off, data)
+	lacksSpace := refusal == nfsstatus.ErrNoSpace || refusal == nfsstatus.ErrDQuot
 	if !lacksSpace || !fd.tx.Space.OverwritesProceed() {
-		return updated, len(data), status
+		return updated, len(data), refusal
 	}
 
 	current, _ := fd.tx.Current(inode) // Write has got this far
-	count := fd.OverwriteEnd(current, off, off+uint64(len(data))) - off
-	if count == 0 {
+	parts, sharedBytes := fd.Overwritten(current, off, off+uint64(len(data)))
+	if len(parts) == 0 {
+		return nil, 0, refusal
+	}
+	if status := fd.tx.Space.AdmitOverwrite(sharedBytes, current); status != nfsstatus.OK {
 		return nil, 0, status
 	}
-	updated, status = fd.Write(cred, current, off, data[:count])
-	return updated, int(count), status
+
+	updated, status := fd.store(cred, current, off, data, parts...)
+	switch {
+	case status != nfsstatus.OK:
+		return nil, 0, status
+	case parts[0].Off > off:
+		return nil, 0, refusal
+	}
+	return updated, int(parts[0].End - off), nfsstatus.OK
 }
 
-// OverwriteEnd returns the end of the leading part of the bytes [off, end) for which inode already
+// Overwritten returns the parts of the bytes [off, end) that WriteSome writes if the file must not
+// grow, and the space for replacing those of their blocks that are shared.
+func (fd *Files) Overwritten(inode *schema.Inode, off, end uint64) (parts []Part, sharedBytes uint64) {
+	used, _ := fd.BytesNeeded(inode, off, end)
+	allNew := used == (content.BlocksTo(end)-off/content.BlockBytes)*content.BlockBytes
+	if !inode.Inline && allNew {
+		return nil, 0
+	}
+
+	for at := off; at < end; {
+		stored := fd.overwriteEnd(inode, at, end)
+		if stored == at {
+			at = (at/content.BlockBytes + 1) * content.BlockBytes
+			continue
+		}
+
+		_, bytes := fd.BytesNeeded(inode, at, stored)
+		parts = append(parts, Part{Off: at, End: stored})
+		sharedBytes += bytes
+		if at == off {
+			break // the client sends the rest again
+		}
+		at = stored
+	}
+	return parts, sharedBytes
+}
+
+// overwriteEnd returns the end of the leading part of the bytes [off, end) for which inode already
 // has storage, shared or not. It returns off if writing the first byte would make the file grow.
-func (fd *Files) OverwriteEnd(inode *schema.Inode, off, end uint64) uint64 {
+func (fd *Files) overwriteEnd(inode *schema.Inode, off, end uint64) uint64 {
 	if inode.Inline {
 		return max(off, min(end, inode.Size))
 	}
-	if used, _ := fd.BytesNeeded(inode, off, end); used == 0 {
-		return end
+	if used, _ := fd.BytesNeeded(inode, off, off+1); used > 0 {
+		return off
 	}
 
 	first := off / content.BlockBytes
@@ -207,7 +259,7 @@ func (fd *Files) OverwriteEnd(inode *schema.Inode, off, end uint64) uint64 {
 		used, _ := fd.BytesNeeded(inode, off, (first+uint64(i)+1)*content.BlockBytes)
 		return used > 0
 	})
-	return max(off, (first+uint64(blocks))*content.BlockBytes)
+	return min(end, (first+uint64(blocks))*content.BlockBytes)
 }
 
 // WriteData writes to inode, which must be an unpublished copy. It neither checks for space nor
@@ -229,8 +281,10 @@ func (fd *Files) admitWrite(inode *schema.Inode, off, end uint64) nfsstatus.Stat
 	if fd.Omitted {
 		// The leader has left the data out of the entry, because there was no space for it. An
 		// entry ahead of this one may have turned it into an overwrite.
-		if space.OverwritesProceed() && fd.OverwriteEnd(inode, off, end) > off {
-			return nfsstatus.ErrDelay
+		if space.OverwritesProceed() {
+			if parts, _ := fd.Overwritten(inode, off, end); len(parts) > 0 {
+				return nfsstatus.ErrDelay
+			}
 		}
 		return space.Refuse(end - off)
 	}
