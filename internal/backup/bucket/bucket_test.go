@@ -7,9 +7,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // testBucket checks what every Bucket must do. The bucket must be empty.
@@ -66,6 +69,20 @@ func TestDirIsNotCreated(t *testing.T) {
 	}
 	if _, err := os.Stat(string(d)); err == nil {
 		t.Error("the directory was created, want it to stay missing")
+	}
+}
+
+// unsyncable fails to sync directories.
+type unsyncable struct{ vfs.FS }
+
+func (unsyncable) SyncDir(string) error { return syscall.EIO }
+
+func TestDirIsSyncedOnRetry(t *testing.T) {
+	d := Dir(t.TempDir())
+	for attempt := range 2 {
+		if err := d.mkdir(unsyncable{}, d.path("d")); !errors.Is(err, syscall.EIO) {
+			t.Errorf("attempt %d: got %v, want the error of the sync", attempt, err)
+		}
 	}
 }
 

@@ -102,7 +102,7 @@ func (d Dir) put(file string, data []byte) error {
 	// Only a subdirectory is created on demand. If d itself is missing, its disk may not be
 	// mounted.
 	if dir != d.path("") {
-		if err := d.mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := d.mkdir(vfs.OS(), dir); err != nil {
 			return err
 		}
 	}
@@ -121,12 +121,13 @@ func (d Dir) put(file string, data []byte) error {
 	return vfs.OS().SyncDir(dir)
 }
 
-// mkdir durably creates a directory directly below d.
-func (d Dir) mkdir(dir string) error {
-	if err := os.Mkdir(dir, 0o700); err != nil {
+// mkdir makes sure that a directory directly below d durably exists. If it is there already, the
+// call that created it may have failed to sync it, or still be doing so.
+func (d Dir) mkdir(files vfs.FS, dir string) error {
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return vfs.OS().SyncDir(string(d))
+	return files.SyncDir(string(d))
 }
 
 // writeAndClose writes and syncs f, and closes it even if that fails.
