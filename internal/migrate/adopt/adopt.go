@@ -89,6 +89,8 @@ type Attempt struct {
 	// Dir is the source directory, and Volume is the volume that it becomes.
 	Dir    string `json:"dir"`
 	Volume string `json:"volume"`
+	// Handle is Options.Handle. Unlike ID, the volume keeps it when it is replicated or recovered.
+	Handle uint32 `json:"handle,omitempty"`
 	// Atime and Mtime are the times of the directory itself.
 	Atime int64 `json:"atime"`
 	Mtime int64 `json:"mtime"`
@@ -248,7 +250,10 @@ func belongsToNode(data, path string) bool {
 func (s *Site) Begin(ctx context.Context, options *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
 
-	attempt := &Attempt{ID: rand.Text(), Dir: options.Dir, Volume: options.Volume, options: *options, site: s}
+	attempt := &Attempt{
+		ID: rand.Text(), Dir: options.Dir, Volume: options.Volume, Handle: options.Handle,
+		options: *options, site: s,
+	}
 	top, err := attempt.openTop()
 	if err != nil {
 		return nil, err

@@ -16,6 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 )
@@ -237,5 +239,33 @@ func refused(t *testing.T, err error, why string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), why) || strings.Contains(err.Error(), "/proc/") {
 		t.Errorf("got %v, want an error with %q and without a path in /proc", err, why)
+	}
+}
+
+// TestRecoveredVolumeIsRecognized repeats an adoption whose volume has lost the ID of the attempt.
+// Undoing it would take the files from a volume that is in use.
+func TestRecoveredVolumeIsRecognized(t *testing.T) {
+	env := newFixture(t)
+	_, err := env.Begin(t.Context())
+	must(t, err)
+	attempt, err := env.Find()
+	must(t, err)
+
+	recovered := &cluster.Volume{ID: env.Handle + 1, Handle: env.Handle, Spec: config.VolumeSpec{Name: env.Volume}}
+	if attempt.created(recovered) {
+		t.Error("a volume counts as created although the replica is still on offer")
+	}
+	must(t, attempt.Withdraw())
+	if attempt.created(recovered) {
+		t.Error("a volume counts as created although the replica was withdrawn")
+	}
+
+	must(t, attempt.Offer(), os.Rename(attempt.restored(), filepath.Join(env.Data, "picked up")))
+	if !attempt.created(recovered) {
+		t.Error("the recovered volume does not count as created, want it to")
+	}
+	recovered.Handle++
+	if attempt.created(recovered) {
+		t.Error("a later volume of the same name counts as created")
 	}
 }

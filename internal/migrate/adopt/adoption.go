@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 	"holdfast/internal/migrate/console"
 	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/server/volumeserver"
+	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 )
 
@@ -193,12 +196,26 @@ func (a *Adoption) volumeExists(ctx context.Context, attempt *Attempt) (bool, er
 	if err != nil {
 		return false, err
 	}
-	for i := range state.Volumes {
-		if state.Volumes[i].Restored == attempt.ID {
-			return true, nil
-		}
+	return slices.ContainsFunc(state.Volumes, func(vol cluster.Volume) bool { return attempt.created(&vol) }), nil
+}
+
+// created reports whether a volume comes from this attempt.
+func (a *Attempt) created(vol *cluster.Volume) bool {
+	if vol.Restored == a.ID {
+		return true
 	}
-	return false, nil
+
+	// Replicating or recovering the volume has erased the ID. The name and the handle are no proof,
+	// because another volume gets both if it is created in place of a refused one. But a node takes
+	// the replica only for the volume that has its ID.
+	return vol.Spec.Name == a.Volume && vol.Handle == a.Handle && a.wasPickedUp()
+}
+
+// wasPickedUp reports whether the node is known to have taken the replica.
+func (a *Attempt) wasPickedUp() bool {
+	_, withdrawnErr := os.Lstat(a.dir(copyDir))
+	_, offeredErr := os.Lstat(a.site.data.path(datadir.Restored, a.ID))
+	return a.wasOffered() && errors.Is(withdrawnErr, os.ErrNotExist) && errors.Is(offeredErr, os.ErrNotExist)
 }
 
 // finish waits until the volume is served, and then removes the old names of the files.
