@@ -128,10 +128,13 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 //
 // No lease becomes longer than the last one that the cluster granted, because this node's state may
 // not show yet that the cluster has shortened the leases.
-func (t *LeaseHolder) KeepLeases(asked, lease time.Duration) {
+func (t *LeaseHolder) KeepLeases(asked, lease time.Duration) { t.KeepLeasesFrom(asked, asked, lease) }
+
+// KeepLeasesFrom is like KeepLeases, but counts the leases from a time before asked.
+func (t *LeaseHolder) KeepLeasesFrom(from, asked, lease time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
-			r.extend(asked, min(lease, cmp.Or(r.Granted, lease)))
+			r.extend(from, min(lease, cmp.Or(r.Granted, lease)))
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package grouprunner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -109,8 +110,8 @@ func (p *pairFencer) step(ctx context.Context) {
 		return p.runner.cfg.Pair(ctx, p.report)
 	})
 	sameDevice := order.Device.Equal(p.device)
-	if order.Keep > 0 && sameDevice {
-		p.extendLeases(ctx, asked, order.Keep)
+	if lease := cmp.Or(order.Keep, order.KeepEarlier); lease > 0 && sameDevice {
+		p.extendLeases(ctx, asked-order.Age, asked, lease)
 	}
 	if p.isBusy() {
 		return // only one device operation runs at a time
@@ -156,10 +157,10 @@ func (p *pairFencer) step(ctx context.Context) {
 	}
 }
 
-// extendLeases extends the leases of this machine's groups. With a shared disk, it first verifies
-// that the other machine had not won the fencing race when the request was sent (asked).
+// extendLeases renews the leases of this machine's groups as of from. With a shared disk, it first
+// verifies that the other machine had not won the fencing race when the request was sent (asked).
 // extendLeases does not wait for the current job, because fencing may outlast the leases.
-func (p *pairFencer) extendLeases(ctx context.Context, asked, lease time.Duration) {
+func (p *pairFencer) extendLeases(ctx context.Context, from, asked, lease time.Duration) {
 	disk := p.device.Disk()
 	registration := p.report.Disk.Registration
 	if !p.extendingLeases.TryLock() {
@@ -176,7 +177,7 @@ func (p *pairFencer) extendLeases(ctx context.Context, asked, lease time.Duratio
 				return
 			}
 		}
-		p.runner.call(ctx, func() { p.runner.leaseHolder.KeepLeases(asked, lease) })
+		p.runner.call(ctx, func() { p.runner.leaseHolder.KeepLeasesFrom(from, asked, lease) })
 	})
 }
 

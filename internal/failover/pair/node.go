@@ -91,6 +91,7 @@ type Node struct {
 	// its last response.
 	lastContact  time.Duration
 	lastResponse Response
+	lastAskedAt  time.Duration // when the question for lastResponse was sent
 
 	// lastReportAt is the time of the last report. awakeSince is the start of the current
 	// uninterrupted series of reports.
@@ -139,6 +140,12 @@ type survey struct {
 
 // clusterGroupState returns this node's state in the cluster's Raft group.
 func (s *survey) clusterGroupState() core.PairState { return s.status[cluster.OwnGroup].State }
+
+// unserved reports whether any arbiter that serves from now on first waits for a whole lease.
+func (s *survey) unserved() bool {
+	own := s.status[cluster.OwnGroup]
+	return own.State == core.PairReady && own.UnservedFor > failover.KeepLeasesAfter
+}
 
 // paired returns the groups in which this node has not continued alone.
 func (s *survey) paired() []uint32 {
@@ -205,6 +212,7 @@ func (n *Node) Answer(view *View, question Question) Response {
 		Devices:     n.devices,
 		Key:         n.disk.Key,
 		Leaving:     n.leaving,
+		Unserved:    n.mayFence(view, members) && members.unserved(),
 		Fit:         n.fit(view, members),
 		Vouchers:    map[uint32]core.Voucher{},
 		Alone:       slices.Concat(members.groups[core.PairAlone], members.groups[core.PairWaits]),
@@ -222,6 +230,7 @@ func (n *Node) Answer(view *View, question Question) Response {
 func (n *Node) HandleResponse(view *View, asked time.Duration, response Response) (reason Reason) {
 	n.lastContact = view.Now
 	n.lastResponse = response
+	n.lastAskedAt = asked
 
 	members := n.poll(view)
 	// A member that was alone when it started may resume once it is known that the other node has
@@ -295,9 +304,11 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
 	// fence this one before it starts them, and the next leader waits for a whole lease. The nodes
 	// may well be in contact, but too slow to elect a leader or to renew its lease.
-	own := members.status[cluster.OwnGroup]
-	if own.State == core.PairReady && own.UnservedFor > failover.KeepLeasesAfter {
+	if members.unserved() {
 		order.Keep = view.GroupLease
+	} else if n.otherWasUnserved(view, members) {
+		order.KeepEarlier = view.GroupLease
+		order.Age = view.Now - n.lastAskedAt
 	}
 
 	obeyed := n.isFencing() && report.Order == n.orderID
@@ -322,6 +333,14 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	// again while it boots.
 	order.StayOff = report.Off && reason == NoReason
 	return order, reason
+}
+
+// otherWasUnserved reports whether the other node has found the cluster without a serving leader at
+// some time since lastAskedAt. That is as good as this node's own finding at lastAskedAt.
+func (n *Node) otherWasUnserved(view *View, members *survey) bool {
+	ready := members.clusterGroupState() == core.PairReady
+	current := n.lastAskedAt > n.vouchersResetAt && view.Now-n.lastAskedAt < view.GroupLease
+	return n.lastResponse.Unserved && ready && current
 }
 
 // mayFence reports whether this node would fence the other node if it were lost. That requires a

@@ -31,3 +31,32 @@ func TestPausedNodeFences(t *testing.T) {
 		}
 	}
 }
+
+// TestFollowerOfSlowLeaderKeepsGroups has a follower that gets heartbeats, and so cannot tell by
+// itself whether the leader serves.
+func TestFollowerOfSlowLeaderKeepsGroups(t *testing.T) {
+	const lease = 6 * time.Second
+	viewAt := func(now, unservedFor time.Duration) *View {
+		member := staticMember{status: core.PairStatus{State: core.PairReady, UnservedFor: unservedFor}}
+		return &View{
+			Now:        now,
+			Device:     config.Fence{Agent: "fence_x"},
+			GroupLease: lease,
+			Members:    map[uint32]Member{cluster.OwnGroup: member},
+		}
+	}
+
+	for unservedFor, want := range map[time.Duration]time.Duration{0: 0, time.Second: 0, 2 * time.Second: lease} {
+		leader, follower := New("a", 0), New("b", 0)
+		const asked = 10 * time.Second
+		response := leader.Answer(viewAt(asked, unservedFor), follower.Question())
+		follower.HandleResponse(viewAt(asked+time.Second, 0), asked, response)
+
+		// The leader may have begun to serve right after its answer.
+		view := viewAt(asked+2*time.Second, 0)
+		order, _ := follower.HandleReport(view, Report{})
+		if order.Keep != 0 || order.KeepEarlier != want || (want != 0 && view.Now-order.Age != asked) {
+			t.Errorf("unserved for %v: got %+v, want a lease of %v from the question on", unservedFor, order, want)
+		}
+	}
+}

@@ -27,6 +27,9 @@ type Response struct {
 	Fit bool `json:"fit,omitempty"`
 	// Leaving means that the node is shutting down and will not continue alone in this incarnation.
 	Leaving bool `json:"leaving,omitempty"`
+	// Unserved means that the cluster has had no serving leader for failover.KeepLeasesAfter. Only
+	// a leader knows that while it keeps sending heartbeats.
+	Unserved bool `json:"unserved,omitempty"`
 }
 
 // Report is the status of the fencing device. The process that operates the device sends it to the
@@ -67,4 +70,8 @@ type Order struct {
 	// time of the report. With a shared disk, it applies only if the reported Disk.Registration is
 	// still valid.
 	Keep time.Duration `json:"keep_ns,omitempty"`
+	// KeepEarlier is like Keep, but measured from Age before the report. It is a field of its own,
+	// because a runner of an earlier release would ignore Age.
+	KeepEarlier time.Duration `json:"keep_earlier_ns,omitempty"`
+	Age         time.Duration `json:"age_ns,omitempty"`
 }
