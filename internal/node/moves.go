@@ -418,7 +418,11 @@ func (m *replicaMove) planFiles() (movingFiles, error) {
 	case m.whole && m.server == nil:
 		return relocate.New(dir, nil /* replica */, m.target.dir), nil
 	case m.whole:
-		return relocate.New(dir, m.server, m.target.dir), nil
+		files := relocate.New(dir, m.server, m.target.dir)
+		if othersCanServe := len(m.server.Raft().Status().Voters) > 2; !othersCanServe {
+			files.Timeout = relocate.ClientsTimeout
+		}
+		return files, nil
 	}
 
 	files, err := fastpart.NewMove(dir, m.disk.dir, m.target.dir)

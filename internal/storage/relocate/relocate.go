@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 
 	"holdfast/internal/base/clock"
 	"holdfast/internal/storage/datadir"
@@ -43,21 +45,33 @@ type Replica interface {
 
 // Copy is one attempt to copy a replica. The replica must not be reopened before Commit.
 type Copy struct {
-	source  string
-	replica Replica // nil if it is closed
-	target  *datadir.Dir
-	files   *staging.Area
+	// Timeout is how long Commit waits for a target that makes no progress.
+	Timeout time.Duration
+
+	// committing covers the work of Commit, which may outlast the call.
+	committing sync.WaitGroup
+	source     string
+	replica    Replica // nil if it is closed
+	target     *datadir.Dir
+	files      *staging.Area
 
 	objects     *diskstore.Duplicate // nil unless open
 	objectBytes int64                // copied so far
 	passEnded   bool
 }
 
+// The values of Copy.Timeout. Giving up wastes all that was copied, so it is done early only if
+// clients are waiting for the closed replica.
+const (
+	DefaultTimeout = 30 * time.Second
+	ClientsTimeout = 2 * time.Second
+)
+
 // New plans to copy the replica in source to target. replica is nil if it is not open.
 func New(source string, replica Replica, target *datadir.Dir) *Copy {
 	name := filepath.Base(source) + "." + clock.ID() + datadir.Unfinished
 	files := &staging.Area{Source: source, Dir: target.Join(datadir.Restored, name), Roots: []string{"."}, Omits: omits}
-	return &Copy{source: source, replica: replica, target: target, files: files}
+	return &Copy{Timeout: DefaultTimeout, source: source, replica: replica, target: target, files: files}
 }
 
 // omits reports whether a path within the replica's directory is not copied as a whole file.
@@ -116,8 +130,39 @@ func (c *Copy) copyObjects(pace staging.Pacer) (err error) {
 }
 
 // Commit copies the rest of the closed replica, and durably gives the copy the original's name on
-// the target disk. That name must be free.
+// the target disk. That name must be free. After an error, the original may be reopened at once,
+// but a copy that must not be used may still get that name until Close returns.
 func (c *Copy) Commit() error {
+	objects := c.objects
+	return c.unlessHung(c.commit, func() uint64 { return objects.Progress() + c.files.Progress() })
+}
+
+// unlessHung runs work, but stops waiting for it once progress has stayed the same for c.Timeout.
+// A system call cannot be interrupted, so another goroutine makes them.
+func (c *Copy) unlessHung(work func() error, progress func() uint64) error {
+	done := make(chan error, 1)
+	c.committing.Go(func() { done <- work() })
+
+	// Counting the checks keeps a pause of the whole process from looking like a hang.
+	const checks = 10
+	position := progress()
+	for idle := 0; idle < checks; {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(c.Timeout / checks):
+		}
+
+		idle++
+		if now := progress(); now != position {
+			position = now
+			idle = 0
+		}
+	}
+	return fmt.Errorf("the disk of %s has not responded for %v", c.target.Path, c.Timeout)
+}
+
+func (c *Copy) commit() error {
 	syncErr := c.objects.Sync()
 	closeErr := c.closeObjects()
 	if err := errors.Join(syncErr, closeErr); err != nil {
@@ -148,6 +193,7 @@ func (c *Copy) closeObjects() error {
 
 // Close discards the copy, unless Commit has succeeded.
 func (c *Copy) Close() error {
+	c.committing.Wait()
 	closeErr := c.closeObjects()
 	discardErr := c.target.Discard(c.files.Dir)
 	return errors.Join(closeErr, discardErr)

@@ -3,7 +3,10 @@ package relocate
 import (
 	"log/slog"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store/diskstore"
@@ -55,4 +58,30 @@ func TestCopyHasLateWrites(t *testing.T) {
 		}
 	}
 	must(t, moved.Close())
+}
+
+func TestCommitGivesUpOnHungTarget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		move := New(t.TempDir(), nil /* replica */, &datadir.Dir{Path: t.TempDir()})
+		move.Timeout = ClientsTimeout
+
+		var steps atomic.Uint64
+		slow := func() error {
+			for range 10 {
+				time.Sleep(time.Second)
+				steps.Add(1)
+			}
+			return nil
+		}
+		must(t, move.unlessHung(slow, steps.Load))
+
+		began := time.Now()
+		thaw := make(chan error)
+		err := move.unlessHung(func() error { return <-thaw }, steps.Load)
+		if waited := time.Since(began); err == nil || waited > 2*time.Second {
+			t.Errorf("a hung step: got %v after %v, want an error within 2 s", err, waited)
+		}
+		close(thaw)
+		must(t, move.Close())
+	})
 }

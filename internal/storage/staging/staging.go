@@ -8,10 +8,10 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 
 	"holdfast/internal/storage/vfs"
 )
@@ -27,6 +27,7 @@ type Area struct {
 
 	// copied has the state of each original before it was copied, by its path.
 	copied map[string]fs.FileInfo
+	steps  atomic.Uint64 // see Progress
 }
 
 // Pacer runs one step of a copy, and may delay or refuse it. It chooses the most bytes that step
@@ -179,22 +180,30 @@ func (a *Area) copyFile(name string, pace Pacer) (err error) {
 	return nil
 }
 
-// unpaced is the Pacer that copies a file in one step.
-func unpaced(step func(limit int64) (int64, error)) error {
-	_, err := step(math.MaxInt64)
+// completeStepBytes is how much Complete copies between two signs of progress.
+const completeStepBytes = 8 << 20
+
+// unpaced is the Pacer that never waits.
+func (a *Area) unpaced(step func(limit int64) (int64, error)) error {
+	defer a.steps.Add(1)
+	_, err := step(completeStepBytes)
 	return err
 }
+
+// Progress returns a number that changes while Complete makes progress.
+func (a *Area) Progress() uint64 { return a.steps.Load() }
 
 // Complete copies the remaining files, which must be closed. It makes the names of all copies
 // durable, and checks that none has been deleted.
 func (a *Area) Complete() error {
-	if err := a.Copy(unpaced, func(string) bool { return true }); err != nil {
+	if err := a.Copy(a.unpaced, func(string) bool { return true }); err != nil {
 		return err
 	}
 
 	files := 0
 	err := a.walk(a.Dir, ".", func(name string, entry fs.DirEntry) error {
 		if entry.IsDir() {
+			defer a.steps.Add(1)
 			return vfs.OS().SyncDir(filepath.Join(a.Dir, name))
 		}
 		files++

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,11 +25,12 @@ import (
 // one pass suffices however fast clients write, and nothing is left to copy when the store closes.
 // Tracking the changed ranges instead would take memory without bound, and might never catch up.
 //
-// A change is repeated after it was made, and under the lock under which the pass reads and writes
-// a piece of that object. Either the pass has seen the change, or the repetition comes after it.
+// Changes are repeated in order and in the background, under the lock under which the pass reads
+// and writes a piece of that object. Either the pass has seen a change, or the repetition comes
+// after it. A late repetition may undo what the pass has seen, but only until the next ones.
 //
 // A failure of the duplicate never reaches the store's callers. It only ends the duplicate. So does
-// a disk that hangs, after it has held up a change for duplicateTimeout.
+// a disk that hangs: after duplicateTimeout, or fullQueueTimeout after the queue has filled up.
 type Duplicate struct {
 	// source supplies the paths of the originals. It has no open files.
 	source  *objects
@@ -37,9 +39,22 @@ type Duplicate struct {
 	working sync.WaitGroup // see locked
 	err     atomic.Pointer[error]
 
+	mu          sync.Mutex
+	queue       []repetition // each stays until it has been made
+	queuedBytes int
+	repeated    atomic.Uint64 // the changes that have left the queue; changed under mu
+	advanced    wait.Changes  // signaled when one has, and when the duplicate fails
+
 	// The pass owns the remaining fields.
 	buffer        []byte
 	unsyncedBytes int64
+}
+
+// repetition is a change that has yet to be made on a duplicate.
+type repetition struct {
+	id     uint64
+	bytes  int // what it counts for in the queue
+	change func(*objects) error
 }
 
 // ObjectNames lists what a Duplicate stands in for in the directory of a store.
@@ -54,12 +69,17 @@ const (
 	duplicateMinCost   = 16 << 10
 	// duplicateTimeout is generous, because a failure may cost days of copying.
 	duplicateTimeout = 30 * time.Second
+	// duplicateQueueBytes bridges the pauses of the target. Once that much is queued, clients wait
+	// for each change to be repeated, but for no longer than fullQueueTimeout.
+	duplicateQueueBytes = 32 << 20
+	fullQueueTimeout    = 1500 * time.Millisecond
 	// duplicateKeptFree is the space that a reservation leaves free on the target.
 	duplicateKeptFree = 128 << 20
 )
 
 var (
 	errDuplicateClosed = errors.New("store: the duplicate is closed")
+	errDuplicateStalls = fmt.Errorf("the copying has held up clients for %v, so a disk may be hung", fullQueueTimeout)
 	errDuplicateHangs  = fmt.Errorf("one of the two disks has not responded for %v", duplicateTimeout)
 )
 
@@ -89,35 +109,117 @@ func (d *Disk) RepeatOn(duplicate *Duplicate) {
 	}
 }
 
-// repeat makes a change on the duplicate, if there is one.
+// repeat queues a change for the duplicate, if there is one. change must not refer to memory that
+// is reused.
 func (d *Disk) repeat(id uint64, change func(*objects) error) {
 	if duplicate := d.liveDuplicate(); duplicate != nil {
-		_ = duplicate.locked(id, func() error { return change(duplicate.target) }) // Sync reports it
+		duplicate.enqueue(repetition{id: id, bytes: duplicateMinCost, change: change})
 	}
 }
+
+// repeatWrite is like repeat for a write, whose data it copies.
+func (d *Disk) repeatWrite(id uint64, off int64, data []byte) {
+	duplicate := d.liveDuplicate()
+	if duplicate == nil {
+		return
+	}
+
+	kept := slices.Clone(data)
+	write := func(o *objects) error { return o.WriteObject(id, off, kept) }
+	duplicate.enqueue(repetition{id: id, bytes: max(len(kept), duplicateMinCost), change: write})
+}
+
+// enqueue adds a change to the queue once that has room, unless the duplicate fails.
+func (d *Duplicate) enqueue(change repetition) {
+	for {
+		advanced := d.advanced.Next()
+		if settled := d.tryEnqueue(change); settled {
+			return
+		}
+
+		select {
+		case <-advanced:
+		case <-time.After(fullQueueTimeout):
+			d.fail(errDuplicateStalls)
+		}
+	}
+}
+
+// tryEnqueue returns false if the change must wait for room.
+func (d *Duplicate) tryEnqueue(change repetition) (settled bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	if d.Err() != nil {
+		return true
+	}
+	if d.queuedBytes >= duplicateQueueBytes {
+		return false
+	}
+
+	d.queue = append(d.queue, change)
+	d.queuedBytes += change.bytes
+	if len(d.queue) == 1 {
+		d.working.Go(d.repeatQueued)
+	}
+	return true
+}
+
+// repeatQueued makes the queued changes until none is left. After a failure, it only drops them.
+func (d *Duplicate) repeatQueued() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	for len(d.queue) > 0 {
+		next := d.queue[0]
+		d.mu.Unlock()
+		d.awaitWriteback()
+		_ = d.locked(next.id, func() error { return next.change(d.target) }) // Sync reports it
+		d.mu.Lock()
+
+		d.queue[0] = repetition{} // The array must not keep the data alive.
+		d.queue = d.queue[1:]
+		d.queuedBytes -= next.bytes
+		d.repeated.Add(1)
+		d.advanced.Signal()
+	}
+}
+
+// awaitWriteback keeps the repetitions at the pace of the target.
+func (d *Duplicate) awaitWriteback() {
+	if d.Err() != nil || !d.target.writeback.holds.Load() {
+		return
+	}
+
+	limited, cancel := context.WithTimeout(context.Background(), duplicateTimeout)
+	defer cancel()
+	d.target.writeback.await(limited)
+	if limited.Err() != nil {
+		d.fail(errDuplicateHangs)
+	}
+}
+
+// awaitQueued returns when the changes that are now queued have been made, or the duplicate fails.
+func (d *Duplicate) awaitQueued() error {
+	d.mu.Lock()
+	last := d.repeated.Load() + uint64(len(d.queue))
+	d.mu.Unlock()
+
+	// The wait needs no limit, because each change has one.
+	_ = d.advanced.Until(context.Background(), func() bool { return d.repeated.Load() >= last || d.Err() != nil })
+	return d.Err()
+}
+
+// Progress returns a number that changes while the target makes progress. It never waits for the
+// disk, and may be called after Close.
+func (d *Duplicate) Progress() uint64 { return d.repeated.Load() + d.target.WriteProgress() }
 
 // AwaitWriteback waits briefly if the writes to objects are too far ahead of the disk. A writer
 // that calls it after each write goes at the disk's pace, which bounds the time of SyncObjects.
-func (d *Disk) AwaitWriteback(ctx context.Context) {
-	d.writeback.await(ctx)
-
-	duplicate := d.liveDuplicate()
-	if duplicate == nil || !duplicate.target.writeback.holds.Load() {
-		return
-	}
-	limited, cancel := context.WithTimeout(ctx, duplicateTimeout)
-	defer cancel()
-	duplicate.target.writeback.await(limited)
-	if limited.Err() != nil && ctx.Err() == nil {
-		duplicate.fail(errDuplicateHangs)
-	}
-}
+func (d *Disk) AwaitWriteback(ctx context.Context) { d.writeback.await(ctx) }
 
 // WritebackIsBehind reports whether AwaitWriteback would wait. It is cheap.
-func (d *Disk) WritebackIsBehind() bool {
-	duplicate := d.liveDuplicate()
-	return d.writeback.holds.Load() || (duplicate != nil && duplicate.target.writeback.holds.Load())
-}
+func (d *Disk) WritebackIsBehind() bool { return d.writeback.holds.Load() }
 
 // liveDuplicate returns the duplicate on which changes are repeated, or nil.
 func (d *Disk) liveDuplicate() *Duplicate {
@@ -155,7 +257,10 @@ func (d *Duplicate) locked(id uint64, work func() error) error {
 	return err
 }
 
-func (d *Duplicate) fail(err error) { d.err.CompareAndSwap(nil, &err) }
+func (d *Duplicate) fail(err error) {
+	d.err.CompareAndSwap(nil, &err)
+	d.advanced.Signal()
+}
 
 // Err returns the error with which the duplicate has failed, or nil.
 func (d *Duplicate) Err() error {
@@ -330,6 +435,9 @@ func (d *Duplicate) copyShape(original *os.File, key fileKey, size int64) error 
 // Sync makes the duplicate durable, and returns an error if it has missed a change.
 func (d *Duplicate) Sync() error {
 	d.unsyncedBytes = 0
+	if err := d.awaitQueued(); err != nil {
+		return err
+	}
 	if err := d.target.SyncObjects(context.Background()); err != nil {
 		return err
 	}
@@ -339,7 +447,10 @@ func (d *Duplicate) Sync() error {
 // Close ends the repetition of changes, and leaves the files in place. It must be called once, and
 // not during CopyAll or Sync.
 func (d *Duplicate) Close() error {
+	// Under the lock, the failure keeps any further goroutine from being started for the queue.
+	d.mu.Lock()
 	d.fail(errDuplicateClosed)
+	d.mu.Unlock()
 	for id := range uint64(len(d.locks)) {
 		_ = d.locked(id, nil) // it only waits for a change that is being repeated
 	}

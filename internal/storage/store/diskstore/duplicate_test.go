@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -157,6 +158,7 @@ func TestFailedDuplicateSparesStore(t *testing.T) {
 
 	check(t, os.Remove(filepath.Join(dir, "objects")))
 	check(t, d.WriteObject(1, 0, []byte("data")))
+	_ = duplicate.awaitQueued() // Sync must report the error too
 	check(t, os.Mkdir(filepath.Join(dir, "objects"), 0o700))
 	if err := duplicate.Sync(); err == nil {
 		t.Error("Sync of a duplicate that has missed a write: got no error")
@@ -174,8 +176,45 @@ func TestHangingDuplicateIsGivenUp(t *testing.T) {
 		for range 2 {
 			d.repeat(1, func(*objects) error { return <-thaw })
 		}
-		if err := duplicate.Err(); !errors.Is(err, errDuplicateHangs) {
+		if err := duplicate.Sync(); !errors.Is(err, errDuplicateHangs) {
 			t.Errorf("got %v, want %v", err, errDuplicateHangs)
+		}
+		close(thaw)
+		check(t, duplicate.Close())
+	})
+}
+
+// TestHangingDuplicateSparesClients has a target that pauses while few changes arrive, and then
+// hangs while many do.
+func TestHangingDuplicateSparesClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		duplicate, err := NewDuplicate(t.TempDir(), t.TempDir())
+		check(t, err)
+		d := new(Disk)
+		d.RepeatOn(duplicate)
+
+		began := time.Now()
+		d.repeat(1, func(*objects) error {
+			time.Sleep(20 * time.Second)
+			return nil
+		})
+		d.repeatWrite(1, 0, []byte("data"))
+		if waited := time.Since(began); waited > 0 {
+			t.Errorf("two changes have waited for %v, want no wait", waited)
+		}
+		check(t, duplicate.Sync())
+
+		began = time.Now()
+		thaw := make(chan error)
+		d.repeat(1, func(*objects) error { return <-thaw })
+		for range 100 {
+			d.repeatWrite(1, 0, make([]byte, 1<<20))
+		}
+		if waited := time.Since(began); waited > 2*time.Second {
+			t.Errorf("the writes have waited for %v, want at most 2 s", waited)
+		}
+		if err := duplicate.Sync(); !errors.Is(err, errDuplicateStalls) {
+			t.Errorf("Sync: got %v, want %v", err, errDuplicateStalls)
 		}
 		close(thaw)
 		check(t, duplicate.Close())

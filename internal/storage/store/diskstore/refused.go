@@ -45,7 +45,7 @@ func probeSpace(dir string) error {
 func (o *Options) mayWait() bool { return o.OnFull != nil && !o.abandoned.Load() }
 
 // modify makes a change to an object, and repeats it on any duplicate. All changes must go through
-// it or repeat.
+// it or repeatWrite.
 func (d *Disk) modify(id uint64, change func(*objects) error) error {
 	if err := d.opt.retryIfFull(func() error { return change(d.objects) }); err != nil {
 		return err
@@ -56,7 +56,11 @@ func (d *Disk) modify(id uint64, change func(*objects) error) error {
 
 // WriteObject implements Store.
 func (d *Disk) WriteObject(id uint64, off int64, data []byte) error {
-	return d.modify(id, func(o *objects) error { return o.WriteObject(id, off, data) })
+	if err := d.opt.retryIfFull(func() error { return d.objects.WriteObject(id, off, data) }); err != nil {
+		return err
+	}
+	d.repeatWrite(id, off, data)
+	return nil
 }
 
 // TruncateObject implements Store.

@@ -17,7 +17,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	}
 
 	// The object is the file at path, which already holds the data.
-	d.repeat(id, func(o *objects) error { return o.WriteObject(id, off, data) })
+	d.repeatWrite(id, off, data)
 	return nil
 }
 
