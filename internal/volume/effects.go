@@ -31,5 +31,5 @@ func (v *Volume) replayEffects(index uint64, entry []byte) error {
 	if err != nil {
 		return err
 	}
-	return content.Apply(content.WholeBlocks(ops), v.base.Store, v.base.Packs)
+	return v.base.Redo(content.WholeBlocks(ops), index)
 }

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math"
 	"math/rand/v2"
+	"syscall"
 	"testing"
 
 	"holdfast/internal/storage/store"
@@ -495,5 +497,62 @@ func TestDiskErrorStopsApply(t *testing.T) {
 	}
 	if !node.v.Failed() {
 		t.Error("readers are not told that an entry was left half done")
+	}
+}
+
+// fullStore refuses all writes of objects but the next few.
+type fullStore struct {
+	store.Store
+	writesLeft int
+}
+
+func (s *fullStore) WriteObject(id uint64, off int64, data []byte) error {
+	if s.writesLeft == 0 {
+		return syscall.ENOSPC
+	}
+	s.writesLeft--
+	return s.Store.WriteObject(id, off, data)
+}
+
+// TestRedoOnFullDisk crashes again while the backlog has a part of the redo. The checkpoint in
+// between must have kept those entries.
+func TestRedoOnFullDisk(t *testing.T) {
+	postponed := false
+	for seed := range uint64(10) {
+		log, _, want := randomLog(t, seed, 500)
+		rnd := rand.New(rand.NewPCG(seed, 3))
+		mem := store.NewMem()
+		disk := &fullStore{Store: mem, writesLeft: math.MaxInt}
+		node := newReplica(t, disk)
+		for _, entry := range log {
+			node.apply(entry)
+		}
+		check(t, mem.FlushMeta(t.Context()))
+
+		for _, writes := range []int{rnd.IntN(5), rnd.IntN(5)} {
+			mem.Crash(rnd)
+			disk.writesLeft = writes
+			node.reopen()
+			node.v.Backlog.AllowRedo(1 << 30)
+			for i := node.v.ReplayFrom(); i <= node.v.Applied(); i++ {
+				entry := bytes.Clone(log[i-1])
+				check(t, node.v.Redo(i, entry))
+				clear(entry)
+			}
+			_, err := node.v.Checkpoint(t.Context())
+			check(t, err)
+		}
+
+		disk.writesLeft = math.MaxInt
+		for node.v.Backlog.Bytes() > 0 {
+			postponed = true
+			check(t, node.v.Backlog.WriteNext())
+		}
+		if got := node.checksum(); got != want.checksum() {
+			t.Fatalf("seed %d: got checksum %x, want %x as on a replica that never crashed", seed, got, want.checksum())
+		}
+	}
+	if !postponed {
+		t.Error("no redo was left in the backlog, want some")
 	}
 }

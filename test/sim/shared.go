@@ -317,6 +317,7 @@ func (sp *serverProcess) share() {
 		account: capacity.Parts{Data: &disk.capacity}.NewAccount(sharedReplica{sp}),
 	}
 	sp.stops = append(sp.stops, sp.diskShare.account.Close)
+	sp.diskShare.waiter.PrepareOpen()
 	sp.after(0, sp.spaceTick)
 }
 

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path"
 	"strconv"
+	"time"
 
 	"github.com/dustin/go-humanize"
 )
@@ -14,7 +15,8 @@ import (
 // cluster, including the instruction to delete a replica. It therefore reserves some space and
 // inodes as ballast. It releases all of it when it starts on a full disk. When the host refuses a
 // required write it releases one part, because the program that has filled the disk may take
-// whatever is left over.
+// whatever is left over. For the same reason, each replica has a part that is released only to
+// open it.
 
 const (
 	// ballastDir has a directory for each part, which holds files because host file systems can run
@@ -28,6 +30,11 @@ const (
 	// startPart is another part, which is reserved for the next start. Without it, nothing could be
 	// deleted when all disks are full.
 	startPart = ballastDir + "/start"
+	// openPartBytes and openPartFiles are the size of a part that lets one replica open.
+	openPartBytes = minToOpen + 1<<20
+	openPartFiles = 16
+	// maxOpenParts bounds the number of those parts.
+	maxOpenParts = maxBallast / openPartBytes
 	// probeFile is written to test whether there is enough space to start.
 	probeFile = "ballast.tried"
 	// ballastShare says how much must be free for a first ballast, in multiples of the smallest.
@@ -106,6 +113,58 @@ func (d *Disk) DropStartBallast() error {
 
 func partName(i int) string { return path.Join(ballastDir, strconv.Itoa(i)) }
 
+func openPartName(i int) string { return path.Join(ballastDir, "open-"+strconv.Itoa(i)) }
+
+// openParts returns the number of parts that are left for opening replicas.
+func (d *Disk) openParts() (count int) {
+	for count < maxOpenParts && d.has(openPartName(count)) {
+		count++
+	}
+	return count
+}
+
+// dropOpenPart releases the space for opening one replica, and reports whether there was any.
+func (d *Disk) dropOpenPart() (had bool, err error) {
+	d.ballastMu.Lock()
+	defer d.ballastMu.Unlock()
+
+	count := d.openParts()
+	if count == 0 {
+		return false, nil
+	}
+
+	d.openingAt.Store(new(time.Now()))
+	removeErr := d.remove(openPartName(count - 1))
+	syncErr := d.files().SyncDir(path.Join(d.Data, ballastDir))
+	if err := errors.Join(removeErr, syncErr); err != nil {
+		return true, fmt.Errorf("free space: %w", err)
+	}
+	return true, nil
+}
+
+// ensureOpenParts creates a part for each replica on the disk, as far as it has room to spare.
+func (d *Disk) ensureOpenParts() error {
+	d.mu.Lock()
+	replicas := len(d.tenants)
+	d.mu.Unlock()
+
+	for i := d.openParts(); i < replicas; i++ {
+		usage, err := d.Usage()
+		if err != nil {
+			return err
+		}
+		withinShare := uint64(i+1)*openPartBytes <= ballastSize(usage.Total)
+		if !withinShare || usage.Below(d.MinFree()+openPartBytes) {
+			return nil
+		}
+
+		if err := d.ensurePart(openPartName(i), openPartBytes, usage.Inodes.scaled(openPartFiles)); err != nil {
+			return fmt.Errorf("reserve space for a full disk: %w", err)
+		}
+	}
+	return nil
+}
+
 func (d *Disk) has(name string) bool {
 	_, err := d.files().Stat(path.Join(d.Data, name))
 	return err == nil
@@ -179,7 +238,7 @@ func (d *Disk) EnsureBallast() error {
 
 	d.ballastParts.Store(ballastParts)
 	d.ballastUsed.Store(false)
-	return nil
+	return d.ensureOpenParts()
 }
 
 // ensurePart creates the named part of the ballast, unless it exists. The part occupies the given

@@ -78,6 +78,7 @@ type Disk struct {
 	ballastMu     wait.Mutex                // held while the ballast changes
 	waitingWrites atomic.Int32              // writes that are waiting for space
 	refusedAt     atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
+	openingAt     atomic.Pointer[time.Time] // when dropOpenPart last freed space; nil if never
 	marginBytes   atomic.Uint64             // vfs.Space.Margin, as last measured
 	settledAt     atomic.Pointer[time.Time] // when Settle last began a commit; nil if never
 	metadataBytes atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
@@ -104,14 +105,14 @@ func (d *Disk) Space() (free, total uint64, err error) {
 	return space.Free, space.Total, err
 }
 
-// SpaceToOpen returns the free space, and an error if it is too little to open a replica. Opening a
-// replica on a full disk would bring the node down.
+// SpaceToOpen returns the free space, and an error if it is too little to open a replica and none
+// is set aside for that. Opening a replica on a full disk would bring the node down.
 func (d *Disk) SpaceToOpen() (free uint64, err error) {
 	free, _, err = d.Space()
 	if err != nil {
 		return free, err
 	}
-	if free < minToOpen {
+	if free < minToOpen && d.openParts() == 0 {
 		return free, fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, humanize.IBytes(free))
 	}
 	return free, nil

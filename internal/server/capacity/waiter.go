@@ -23,6 +23,9 @@ const refusalReportTime = 3 * time.Second
 // refusedPause is the delay before a refused write is retried.
 const refusedPause = 500 * time.Millisecond
 
+// openingTime is how long waiting writes leave space alone that was freed to open a replica.
+const openingTime = 2 * time.Second
+
 // Waiter writes one Raft group's files to a disk that may be full, waiting for space if necessary.
 type Waiter struct {
 	disk     *Disk
@@ -31,12 +34,37 @@ type Waiter struct {
 	// groupRunning is set once the group is running. Until then a write fails instead of waiting,
 	// and the caller retries opening the group.
 	groupRunning atomic.Bool
+	// mayDropOpenPart is set by PrepareOpen, until the replica has had its part of the ballast.
+	mayDropOpenPart atomic.Bool
 }
 
 // NewWaiter returns a Waiter for a Raft group that runs until ctx is done. end is called with
 // errors that must stop the node.
 func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
 	return &Waiter{disk: disk, ctx: ctx, stopNode: end}
+}
+
+// PrepareOpen entitles a replica to its part of the ballast, now or when the host refuses a write.
+// It is for the Waiter of the log and the metadata, since file data can wait in memory.
+func (w *Waiter) PrepareOpen() {
+	w.mayDropOpenPart.Store(true)
+	if free, _, err := w.disk.Space(); err == nil && free < minToOpen {
+		w.dropOpenPart()
+	}
+}
+
+// dropOpenPart releases the replica's part of the ballast, and reports whether there was one.
+func (w *Waiter) dropOpenPart() bool {
+	entitled := w.mayDropOpenPart.Swap(false)
+	if !entitled {
+		return false
+	}
+
+	had, err := w.disk.dropOpenPart()
+	if err != nil {
+		w.disk.Log.Error("failed to release the ballast", "err", err)
+	}
+	return had
 }
 
 // MarkRunning marks the Raft group as running. From then on, a write for which no space can be
@@ -85,6 +113,9 @@ func (w *Waiter) HandleRefusal(err error) error {
 
 	// A group that is still being opened does not wait. The caller tries to open it again later.
 	if !w.groupRunning.Load() {
+		if released := w.dropOpenPart(); released {
+			return nil
+		}
 		return ErrNoSpace
 	}
 
@@ -103,6 +134,9 @@ func (w *Waiter) HandleRefusal(err error) error {
 		disk.Pause(w.ctx, refusedPause)
 	} else {
 		wait.Pause(w.ctx, refusedPause)
+	}
+	if at := disk.openingAt.Load(); at != nil && time.Since(*at) < openingTime {
+		wait.Pause(w.ctx, openingTime-time.Since(*at))
 	}
 	return context.Cause(w.ctx)
 }

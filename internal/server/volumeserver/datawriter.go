@@ -25,6 +25,9 @@ const (
 	// delayMemory is how long a replica counts as limited by its disk after it has delayed an
 	// entry.
 	delayMemory = 2 * time.Second
+	// fullStartBytes is the most file data that a copy keeps in memory to start on a full disk. It
+	// covers a full backlog and the requests that were waiting behind it.
+	fullStartBytes = 192 << 20
 )
 
 // backlogBytes returns the memory for the unwritten file data of each copy with a fast part.
@@ -54,6 +57,10 @@ type dataBacklog interface {
 //
 // With a fast part, it also writes the volume's backlog, and entries are answered without waiting
 // for that. The disk then sets the pace of the backlog, and entries wait only for room in it.
+//
+// A copy that starts on a full disk does the same until it has caught up, and with a larger
+// backlog. It cannot even serve reads before it has applied the entries that were waiting for
+// space.
 type dataWriter struct {
 	disk     dataDisk
 	backlog  dataBacklog
@@ -62,6 +69,11 @@ type dataWriter struct {
 	isUrgent func() bool
 	// drain makes the changes that have waited for a sync of the log; see store.WriteAhead.
 	drain func() error
+
+	// endFullStart is nil unless the copy has started on a full disk, and has yet to catch up.
+	endFullStart   atomic.Pointer[func()]
+	fullStartBytes int64       // takes the place of maxBytes meanwhile, if lacksSpace
+	lacksSpace     func() bool // reports whether writes are waiting for space
 
 	wake      chan struct{} // wakes run; holds at most one token
 	written   wait.Changes  // signaled after each change
@@ -89,6 +101,9 @@ func (s *Server) newDataWriter(cfg *Config) *dataWriter {
 		isUrgent: isUrgent,
 		drain:    s.files.ahead.Drain,
 		wake:     make(chan struct{}, 1),
+
+		fullStartBytes: int64(memory.From(s.ctx).PerVolume(fullStartBytes, cfg.Volumes)),
+		lacksSpace:     s.disk.RecentlyRefusedWrite,
 	}
 }
 
@@ -118,6 +133,11 @@ func (w *dataWriter) run(ctx context.Context) error {
 
 		if err := w.drain(); err != nil {
 			return fmt.Errorf("write file data: %w", err)
+		}
+
+		if end := w.endFullStart.Load(); end != nil && w.backlog.Bytes() == 0 && !w.isUrgent() {
+			w.endFullStart.Store(nil)
+			(*end)()
 		}
 	}
 	return nil
@@ -153,13 +173,13 @@ func (w *dataWriter) admit(ctx context.Context, entries int) (int, error) {
 	}
 
 	// Raft goes on for a while after ctx, and so run, has ended.
-	for ctx.Err() != nil && w.backlog.Bytes() >= w.maxBytes {
+	for ctx.Err() != nil && w.backlog.Bytes() >= w.maxBytes && !w.outrunsFullDisk() {
 		if err := w.backlog.WriteNext(); err != nil {
 			return 0, err
 		}
 	}
 
-	if w.setsPace() {
+	if w.setsPace() || w.endFullStart.Load() != nil {
 		return 1, nil
 	}
 	return entries, nil
@@ -182,7 +202,7 @@ func (w *dataWriter) awaitDisk(ctx context.Context) bool {
 
 // awaitRoom waits until the backlog may grow, and reports whether it had to.
 func (w *dataWriter) awaitRoom(ctx context.Context) bool {
-	hasRoom := func() bool { return w.backlog.Bytes() <= w.maxBytes/2 }
+	hasRoom := func() bool { return w.backlog.Bytes() <= w.maxBytes/2 || w.outrunsFullDisk() }
 	if hasRoom() {
 		return false
 	}
@@ -198,6 +218,11 @@ func (w *dataWriter) awaitRoom(ctx context.Context) bool {
 		}
 	}
 	return true
+}
+
+// outrunsFullDisk reports whether entries go on although the backlog is waiting for space.
+func (w *dataWriter) outrunsFullDisk() bool {
+	return w.endFullStart.Load() != nil && w.lacksSpace() && w.backlog.Bytes() < w.fullStartBytes
 }
 
 // sample must be called about every second. It never waits for the disk.
@@ -243,17 +268,34 @@ func (s *Server) DataDiskHungFor() time.Duration {
 	return 0
 }
 
-// startDataWriter takes the writing of file data out of apply, if the copy has a fast part.
+// startDataWriter takes the writing of file data out of apply, if the copy has a fast part or its
+// disk is full.
 func (s *Server) startDataWriter() {
-	if !s.files.hasFastPart() {
+	usage, err := s.disk.Usage()
+	startsFull := s.volume.Backlog.Bytes() > 0 || (err == nil && usage.Below(s.disk.MinFree()))
+	if !s.files.hasFastPart() && !startsFull {
 		return
 	}
 
 	s.volume.Backlog.Detach()
+	if startsFull {
+		s.files.ahead.SetSynchronous(true)
+		s.dataWriter.endFullStart.Store(new(s.endFullStart))
+		wait.Notify(s.dataWriter.wake)
+	}
 	s.work.Go(func() {
 		// A stop cancels a write that is waiting for space.
 		if err := s.dataWriter.run(s.ctx); err != nil && !errors.Is(err, context.Canceled) {
 			s.replica.Fail(err)
 		}
 	})
+}
+
+// endFullStart returns to the usual way of writing file data.
+func (s *Server) endFullStart() {
+	s.files.ahead.SetSynchronous(false)
+	if !s.files.hasFastPart() {
+		s.volume.Backlog.Attach()
+		wait.Notify(s.dataWriter.wake) // an entry may just have left its changes behind
+	}
 }

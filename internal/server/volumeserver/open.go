@@ -164,6 +164,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 		return err
 	}
 
+	s.fullDisk.metadata.PrepareOpen()
 	plan := memory.From(s.ctx)
 	err := s.files.open(cfg.Dir, fileOptions{
 		store: diskstore.Options{

@@ -32,6 +32,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	// reserve free. After a snapshot, it fetches only what fits.
 	plan := memory.From(s.ctx)
 	retain := min(int64(vol.Spec.Reserve/2), int64(plan.RetainedLog(replica.DefaultRetainMaxBytes, cfg.Volumes)))
+	s.volume.Backlog.AllowRedo(s.dataWriter.fullStartBytes)
 	log := drainingLog{
 		learnerLog: learnerLog{Log: s.fullDisk.metadata.WrapLog(s.wal), intake: s.intake, disk: s.metadataPace()},
 		writer:     s.dataWriter,

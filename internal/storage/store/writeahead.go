@@ -41,6 +41,8 @@ type WriteAhead struct {
 	drainMu wait.Mutex // held while changes are made; taken before mu
 	// needsDrain is set while changes are waiting, and after one has failed.
 	needsDrain atomic.Bool
+	// synchronous is described at SetSynchronous.
+	synchronous atomic.Bool
 
 	mu      sync.Mutex
 	waiting []change // in order; each stays here until it is made
@@ -58,6 +60,10 @@ type change struct {
 // NewWriteAhead returns s with its changes ordered after log.
 func NewWriteAhead(s Store, log Log) *WriteAhead { return &WriteAhead{Store: s, log: log} }
 
+// SetSynchronous makes changes wait for the log instead of in memory. That is slower, but a change
+// that waits for space then holds up no read of its range.
+func (w *WriteAhead) SetSynchronous(on bool) { w.synchronous.Store(on) }
+
 // canChangeNow reports whether a change may be made right away. That requires that the whole log is
 // durable, and that no earlier change is waiting or has failed.
 func (w *WriteAhead) canChangeNow() bool {
@@ -66,9 +72,16 @@ func (w *WriteAhead) canChangeNow() bool {
 }
 
 // change runs do, which changes the range [off, end) of an object, as soon as everything that is
-// now in the log is durable. It does not wait for that.
+// now in the log is durable. It does not wait for that, except after SetSynchronous.
 func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
 	if w.canChangeNow() {
+		return do()
+	}
+
+	if w.synchronous.Load() {
+		if err := w.syncAndDrain(); err != nil {
+			return err
+		}
 		return do()
 	}
 

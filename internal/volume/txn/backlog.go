@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
@@ -15,7 +16,8 @@ import (
 
 // backlog holds the changes of objects that published entries have yet to make, so that the next
 // entries need not wait for the host's file system. A crash can leave the objects behind the
-// metadata anyway, and Redo repairs that. While the volume runs, four rules hide the lag:
+// metadata anyway, and Redo repairs that, on a full disk through the backlog. While the volume
+// runs, four rules hide the lag:
 //
 //  1. The changes are made in the order of the log, by any goroutine that needs them.
 //  2. An entry is answered only after its changes have been made, unless the backlog is detached.
@@ -32,6 +34,7 @@ type backlog struct {
 	bytes     atomic.Int64 // see Backlog.Bytes
 	detached  atomic.Bool  // see Backlog.Detach
 	replayEnd uint64       // see Backlog.SetReplayEnd
+	redoBytes int64        // see Backlog.AllowRedo
 
 	writeMu wait.Mutex // held while changes are made; taken before mu
 	err     error      // of the first change, which then stays in the backlog; guarded by writeMu
@@ -61,6 +64,14 @@ func NewBacklog(base *Base) Backlog { return Backlog{base: base} }
 // Detach makes the caller responsible for calling WriteNext, and for bounding Bytes. No entry may
 // be unfinished.
 func (b Backlog) Detach() { b.base.backlog.detached.Store(true) }
+
+// Attach is the inverse of Detach, and may be called at any time. The caller remains responsible
+// for the changes of the entries that are already finished.
+func (b Backlog) Attach() { b.base.backlog.detached.Store(false) }
+
+// AllowRedo lets Redo leave up to maxBytes in the backlog if the disk is full. If it does, the
+// caller must call Detach before the first entry.
+func (b Backlog) AllowRedo(maxBytes int64) { b.base.backlog.redoBytes = maxBytes }
 
 // SetReplayEnd says that the entries up to index may have been applied before a crash, so that the
 // host may have their blocks on the disk; see content.WholeBlocks. It must precede all entries.
@@ -106,6 +117,36 @@ func (base *Base) PostponeLocal(ops []content.Op) (index uint64) {
 		base.postpone(ops, index)
 	}
 	return index
+}
+
+// Redo makes the changes of the applied entry at index again, or adds them to the backlog if the
+// disk is full; see Backlog.AllowRedo.
+func (base *Base) Redo(ops []content.Op, index uint64) error {
+	pending := &base.backlog
+	if !pending.holds(AllEntries) {
+		err := content.Apply(ops, base.Store, base.Packs)
+		isFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+
+		// Unsealed blocks are judged by the lengths of their objects, which therefore must not lag.
+		if !isFull || pending.redoBytes == 0 || base.Unsealed.Load() {
+			return err
+		}
+	}
+
+	if len(ops) == 0 {
+		return nil
+	}
+	if pending.bytes.Load() >= pending.redoBytes {
+		return fmt.Errorf("more than %d MiB of file data have yet to be written: %w",
+			pending.redoBytes>>20, syscall.ENOSPC)
+	}
+
+	// The entry's memory is reused. Repeating the changes that were just made does no harm.
+	for i := range ops {
+		ops[i] = ops[i].Clone()
+	}
+	base.UpdateLocal(func() { base.postpone(ops, index) })
+	return nil
 }
 
 func (base *Base) postpone(ops []content.Op, index uint64) {

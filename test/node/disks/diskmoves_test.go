@@ -199,6 +199,7 @@ func TestDiskMoveOfClosedCopy(t *testing.T) {
 		c.MustWrite(mounted, "f", content)
 
 		c.Kill(c.Nodes...)
+		c.Must(os.RemoveAll(filepath.Join(c.Nodes[0].Dir+"-fast", "ballast")))
 		full.Store(true)
 		c.Start(c.Nodes...)
 		c.AwaitLogged(c.Nodes[0], "failed to open this node's replica")

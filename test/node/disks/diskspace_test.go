@@ -157,7 +157,8 @@ func TestOutgrown(t *testing.T) {
 	})
 }
 
-// TestFullDisk starts a node whose disk is full. Its replica is opened once there is space.
+// TestFullDisk starts a node whose disk is full, and has no ballast. Its replica is opened once
+// there is space.
 func TestFullDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}})
@@ -166,6 +167,7 @@ func TestFullDisk(t *testing.T) {
 		nodeA := c.Nodes[0]
 
 		c.MustStop(nodeA)
+		c.Must(os.RemoveAll(filepath.Join(nodeA.Dir, "ballast")))
 		disk.Resize(1)
 		c.Start(nodeA)
 		c.AwaitLogged(nodeA, "the disk is full, 0 B is free")

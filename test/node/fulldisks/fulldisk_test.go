@@ -569,7 +569,7 @@ func TestCopiesLeaveRoom(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		options := fullOptions()
 		options.Roles = nodetest.OneDataNode
-		options.Tmpfs = "size=210m"
+		options.Tmpfs = "size=213m"
 		c := nodetest.NewWithVolume(t, options)
 		server := c.Nodes[0]
 		client := c.Mount("3", "/data")

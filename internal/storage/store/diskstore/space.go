@@ -243,7 +243,11 @@ func (s spaceFS) retry(fn func() error) error {
 	s.db.space.waitingWrites.Add(1)
 	defer s.db.space.stopWaiting()
 	err = s.meta.opt.retryIfFull(fn)
-	s.meta.opt.abandoned.Store(IsFull(err))
+	wasAbandoned := s.meta.opt.abandoned.Swap(IsFull(err))
+	if wasAbandoned && IsFull(err) {
+		// Pebble repeats a failed flush at once, and would take a whole CPU until it is closed.
+		time.Sleep(10 * time.Millisecond)
+	}
 	return err
 }
 
