@@ -376,6 +376,33 @@ func TestLostAdoptedFile(t *testing.T) {
 	}
 }
 
+// TestLostAdoptedFileAfterCrash crashes once the object has been extended over lost blocks, after
+// which its length no longer shows the loss.
+func TestLostAdoptedFileAfterCrash(t *testing.T) {
+	data := noise(1, 100*content.BlockBytes)
+	for seed := range uint64(10) {
+		node, _, ino := adoptedPair(t, data)
+		check(t, node.store.RemoveObject(uint64(ino)))
+		check(t, node.store.FlushMeta(t.Context()))
+
+		before := node.v.Applied()
+		write := func(tx *Tx) {
+			must(t)(tx.Files.Write(nil, node.inodeIn(tx, ino), 90*content.BlockBytes, data[:content.BlockBytes]))
+		}
+		node.do(write)
+		check(t, node.store.SyncObjects(t.Context()))
+
+		node.store.(*store.Mem).Crash(rand.New(rand.NewPCG(seed, 1)))
+		node.open()
+		if node.v.Applied() == before {
+			node.do(write)
+		}
+		if got, status, _ := node.read(ino, 0, 10); status != nfsstatus.ErrIO {
+			t.Fatalf("seed %d: read of the lost range: got %x, %v; want ErrIO", seed, got, status)
+		}
+	}
+}
+
 func TestUnpackReportsDamage(t *testing.T) {
 	node := newSite(t)
 	ino := node.create("f")

@@ -95,8 +95,8 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 // NoteLost marks as missing the unsealed blocks that their home object has lost, if t.Ops[firstOp:]
 // would extend the object over them. An unsealed block has no checksum, so its loss shows only
 // while the object is too short to hold it. Afterward it would read as zeros, and be sealed as
-// such.
-func (t *Txn) NoteLost(objects store.Store, firstOp int) {
+// such. It reports whether there are such blocks.
+func (t *Txn) NoteLost(objects store.Store, firstOp int) (found bool) {
 	var object, length uint64
 	for _, op := range t.Ops[firstOp:] {
 		// Adopted blocks are never in packs.
@@ -115,12 +115,14 @@ func (t *Txn) NoteLost(objects store.Store, firstOp int) {
 
 		for _, lost := range t.lostBlocks(object, length, op.off/BlockBytes) {
 			t.markMissing(lost)
+			found = true
 		}
 		if op.kind == opWrite {
 			// The Ops have not run yet, so the later ones will find the object this long.
 			length = max(length, op.off+op.length)
 		}
 	}
+	return found
 }
 
 // lostBlocks returns the unsealed blocks of a file, before the block end, whose bytes reach beyond

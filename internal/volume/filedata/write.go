@@ -676,10 +676,18 @@ const maxPostponedReservation = 1 << 20
 func (fd *Files) PostponeObjects() {
 	ops := fd.tx.Blocks.Ops[fd.opsDone:]
 
+	// Once the changes have hidden a loss, only this entry's records show it. A replay after a
+	// crash
+	// would not find it again, so the records must be durable first.
+	if fd.noteLost() && fd.tx.Status() == nfsstatus.OK {
+		fd.tx.PostponeUntilFlushed(ops)
+		return
+	}
+
 	// With unsealed blocks, the next entry needs the objects' lengths (content.Txn.NoteLost). And a
 	// reservation can be huge, so it must not count as used while the disk reports it as free.
 	if fd.tx.Base.Unsealed.Load() || content.ReservedBytes(ops) > maxPostponedReservation {
-		fd.FlushObjects()
+		fd.runOps()
 		return
 	}
 
@@ -690,11 +698,18 @@ func (fd *Files) PostponeObjects() {
 
 // FlushObjects carries out the pending object changes with the lock released.
 func (fd *Files) FlushObjects() {
-	if fd.tx.Base.Unsealed.Load() {
-		// The changes could hide that an object has lost blocks which have no checksums.
-		fd.tx.Blocks.NoteLost(fd.tx.Store, fd.opsDone)
-	}
+	fd.noteLost()
+	fd.runOps()
+}
 
+// noteLost records the blocks without checksums that an object has lost, if the pending changes
+// would hide that. It reports whether there are any.
+func (fd *Files) noteLost() bool {
+	return fd.tx.Base.Unsealed.Load() && fd.tx.Blocks.NoteLost(fd.tx.Store, fd.opsDone)
+}
+
+// runOps implements FlushObjects, after noteLost.
+func (fd *Files) runOps() {
 	ops := fd.tx.Blocks.Ops[fd.opsDone:]
 	if fd.tx.Status() != nfsstatus.OK || len(ops) == 0 || fd.tx.Err != nil {
 		return

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -30,11 +31,13 @@ import (
 // they hold off other entries. Only then can a sweep or a repeated read wait for it too.
 type backlog struct {
 	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
-	oldest    atomic.Uint64
-	bytes     atomic.Int64 // see Backlog.Bytes
-	detached  atomic.Bool  // see Backlog.Detach
-	replayEnd uint64       // see Backlog.SetReplayEnd
-	redoBytes int64        // see Backlog.AllowRedo
+	oldest      atomic.Uint64
+	bytes       atomic.Int64  // see Backlog.Bytes
+	detached    atomic.Bool   // see Backlog.Detach
+	replayEnd   uint64        // see Backlog.SetReplayEnd
+	redoBytes   int64         // see Backlog.AllowRedo
+	flushBefore atomic.Uint64 // the last entry that has called PostponeUntilFlushed
+	flushed     uint64        // the entries up to this one need no flush any more; guarded by writeMu
 
 	writeMu wait.Mutex // held while changes are made; taken before mu
 	err     error      // of the first change, which then stays in the backlog; guarded by writeMu
@@ -106,6 +109,35 @@ func (tx *Tx) Postpone(ops []content.Op) {
 		ops = content.WholeBlocks(slices.Clone(ops))
 	}
 	tx.Base.postpone(ops, tx.Index)
+}
+
+// PostponeUntilFlushed is like Postpone, but the changes wait until the entry's records are
+// durable.
+func (tx *Tx) PostponeUntilFlushed(ops []content.Op) {
+	tx.Base.backlog.flushBefore.Store(tx.Index)
+	tx.Postpone(ops)
+}
+
+// flushIfWanted makes the records durable if a change has asked for that. It needs writeMu.
+func (base *Base) flushIfWanted() error {
+	pending := &base.backlog
+	wanted := pending.flushBefore.Load()
+	if wanted == pending.flushed {
+		return nil
+	}
+
+	// The entry is committed once the lock is free, unless it has failed.
+	var applied uint64
+	base.View(func() { applied = base.State.Applied })
+	if applied < wanted {
+		return ErrInvalid
+	}
+
+	if err := base.Store.FlushMeta(context.Background()); err != nil {
+		return err
+	}
+	pending.flushed = wanted
+	return nil
 }
 
 // PostponeLocal adds changes that no reader can notice to the backlog, ahead of those of the next
@@ -236,7 +268,11 @@ func (base *Base) writeOldest(index uint64) error {
 
 	// This error remains if the change panics.
 	pending.err = errAbandoned
-	pending.err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
+	err := base.flushIfWanted()
+	if err == nil {
+		err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
+	}
+	pending.err = err
 	if pending.err == nil {
 		pending.dropFirst()
 	}
