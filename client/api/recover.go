@@ -30,6 +30,8 @@ type LastCopy struct {
 	// MissingBytes is the file data that the replica had yet to receive from the others. Reading it
 	// fails after a recovery from this replica.
 	MissingBytes uint64 `json:"missing_bytes,omitempty"`
+	// Damaged is set if the replica is known to have damaged metadata or file data.
+	Damaged bool `json:"damaged,omitzero"`
 	// Problem explains why the volume cannot be recovered from this replica. It is empty if it can.
 	Problem string `json:"problem,omitempty"`
 	// Unopened means that the Problem only keeps the node from opening the replica, as a full disk
@@ -38,7 +40,8 @@ type LastCopy struct {
 }
 
 // Newer reports whether c is a better replica to recover from than other. A replica without a
-// Problem ranks first, then the one that lacks less file data, and then the one whose log is ahead.
+// Problem ranks first, then the one that lacks less file data, then the one whose log is ahead,
+// and then the one that is not Damaged.
 func (c *LastCopy) Newer(other *LastCopy) bool {
 	// A replica with a problem loses against any that has none.
 	if (c.Problem == "") != (other.Problem == "") {
@@ -47,6 +50,9 @@ func (c *LastCopy) Newer(other *LastCopy) bool {
 
 	if c.MissingBytes != other.MissingBytes {
 		return c.MissingBytes < other.MissingBytes
+	}
+	if sameLog := c.Term == other.Term && c.Index == other.Index; sameLog {
+		return other.Damaged && !c.Damaged
 	}
 	return c.Ahead(other)
 }

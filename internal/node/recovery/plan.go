@@ -49,10 +49,14 @@ func (p *plan) bestCopy(volume *cluster.Volume) (best, own *api.LastCopy) {
 	return best, own
 }
 
-// choose plans to continue a volume from chosen. It objects if chosen is preferred only because a
-// more recent replica lacks file data.
+// choose plans to continue a volume from chosen. It objects if chosen is damaged, or is preferred
+// only because a more recent replica lacks file data.
 func (p *plan) choose(chosen *api.LastCopy) {
 	p.Volumes = append(p.Volumes, *chosen)
+	if chosen.Damaged {
+		p.addObjection("the copy of volume %s on node %s is damaged: if you continue with it, keep the files "+
+			"of the other copies until `holdfast volume check %[1]s` has passed", chosen.Volume, chosen.Node)
+	}
 
 	for i := range p.copies {
 		other := &p.copies[i]
@@ -186,11 +190,6 @@ func (p *plan) continueAlone() {
 		}
 
 		best, own := p.bestCopy(volume)
-		if own == nil || own.Problem != "" {
-			p.Lost = append(p.Lost, name)
-		} else {
-			p.choose(own)
-		}
 		p.checkDisks(volume)
 
 		betterElsewhere := best != nil && best != own && best.Problem == ""
@@ -201,6 +200,12 @@ func (p *plan) continueAlone() {
 			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: "+
 				"run this command there, or first back up that copy there with "+
 				"`holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
+		}
+
+		if own == nil || own.Problem != "" {
+			p.Lost = append(p.Lost, name)
+		} else {
+			p.choose(own)
 		}
 	}
 }

@@ -158,6 +158,24 @@ func TestRecover(t *testing.T) {
 			lost:    true,
 		},
 		{
+			name:    "copy with known damage",
+			setup:   setup{copyAt(1, api.LastCopy{Damaged: true})},
+			request: execute,
+			refusal: "on node a is damaged",
+		},
+		{
+			name:    "known damage, forced",
+			setup:   setup{copyAt(1, api.LastCopy{Damaged: true})},
+			request: force,
+			change:  alone,
+		},
+		{
+			name:    "equal copy without the damage elsewhere",
+			setup:   setup{copyAt(1, api.LastCopy{Damaged: true}), copyAt(2, api.LastCopy{})},
+			request: execute,
+			refusal: "node b has a newer or more complete copy",
+		},
+		{
 			name:    "witness",
 			setup:   setup{func(w *world) { w.self |= durable.WitnessBit }},
 			request: force,

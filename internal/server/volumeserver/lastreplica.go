@@ -30,7 +30,9 @@ func (s *Server) Completeness() api.LastCopy {
 		candidate.Problem = fmt.Sprintf("the end of its log cannot be read: %v", err)
 	}
 	candidate.Until = CompleteUntil(s.wal, s.volume)
-	candidate.MissingBytes = s.healer.Status().Missing
+	data := s.healer.Status()
+	candidate.MissingBytes = data.Missing
+	candidate.Damaged = s.damage.marked() || len(data.Lost) > 0
 
 	switch {
 	case raft.Role == core.RoleBlank:
