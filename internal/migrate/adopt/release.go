@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/volume"
@@ -109,6 +110,31 @@ func (s *Site) CheckRelease(release *Release) error {
 		return fmt.Errorf("invalid volume directory name %q", release.Copy)
 	}
 	return s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), s.checkReplica)
+}
+
+// checkInodes returns an error if a disk cannot hold a number of files besides what it has. Small
+// files take no inode in a volume. The others keep theirs, so the replica's files are deducted.
+func (s *Site) checkInodes(release *Release, files uint64, disk capacity.Inodes) error {
+	if disk.Enough(files) {
+		return nil
+	}
+
+	var reused uint64
+	err := s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+		return walk(replica, skipNothing, func(_ *file, entries []*file) error {
+			reused += uint64(len(entries))
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	if needed := files - min(files, reused); !disk.Enough(needed) {
+		return fmt.Errorf("the files need at least %d more inodes, but only %d are free in %s: "+
+			"remove files, or enlarge the file system", needed, disk.Free, s.data.name)
+	}
+	return nil
 }
 
 // checkDestination returns an error unless a directory is new or empty, and can have hard links to

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
@@ -68,6 +69,9 @@ func (f *fixture) startRelease(t *testing.T) string {
 	refused(t, f.site.CheckRelease(release), "has another hard link")
 	must(t, attempt.Forget())
 	must(t, f.site.CheckRelease(release))
+	tight := capacity.Inodes{Free: 1000, Total: 1 << 20}
+	refused(t, f.site.checkInodes(release, 2000, tight), "only 1000 are free")
+	must(t, f.site.checkInodes(release, 1001, tight), f.site.checkInodes(release, 2000, capacity.Inodes{}))
 
 	must(t, f.site.BeginRelease(release))
 	must(t, release.withdraw())

@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/migrate/console"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/exportfs"
@@ -190,6 +191,10 @@ func (n *Node) deleteVolume(
 		return nil, err
 	}
 
+	if err := n.checkInodes(ctx, site, release); err != nil {
+		return nil, err
+	}
+
 	if err := request.Confirm(to); err != nil {
 		return nil, err
 	}
@@ -272,6 +277,24 @@ func (n *Node) leftoverReason(ctx context.Context) string {
 		}
 	}
 	return ""
+}
+
+// checkInodes returns an error if the disk has too few free inodes for the files of a volume.
+func (n *Node) checkInodes(ctx context.Context, site *Site, release *Release) error {
+	inodes, err := (&capacity.Disk{Data: site.data.name}).Inodes()
+	if err != nil {
+		return err
+	}
+
+	// A volume that is not served cannot tell, and may be released all the same.
+	datasets, _ := console.Promptly(ctx, func(ctx context.Context) ([]api.Dataset, error) {
+		return n.API.Datasets(ctx, release.Volume, api.DatasetOptions{})
+	})
+	var files uint64
+	for i := range datasets {
+		files += datasets[i].Used.Files
+	}
+	return site.checkInodes(release, files, inodes)
 }
 
 // awaitOnlyCopy returns the named volume after checking that its only replica is on this node. If
