@@ -311,6 +311,11 @@ func (q *requests) awaitTurn(req *request, ended gateway.Wait) {
 // stranded tries to move the volume away from damage that a request has hit. It reports whether the
 // client must get the error, because no other node can lead and the disk as a whole still works.
 func (q *requests) stranded(damage error) bool {
+	// If the whole disk is away, nothing is damaged, and a mark would outlast the outage.
+	if err := q.checkDisk(); err != nil {
+		return false
+	}
+
 	if retry := q.escapeDamage(damage); retry {
 		return false
 	}
