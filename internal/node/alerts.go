@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
@@ -16,7 +17,6 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/server/capacity"
 )
 
 const (
@@ -94,7 +94,7 @@ func (a *alerts) notifiesWithoutLeader(state *cluster.State) bool {
 
 // rebuildDamaged starts the rebuilds that need no administrator.
 func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, status *api.Status) {
-	for _, rebuild := range workflow.AutomaticRebuilds(state, status, capacity.KeptFree) {
+	for _, rebuild := range workflow.AutomaticRebuilds(state, status, alert.RebuildSpareBytes) {
 		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &rebuild})
 		if err == nil {
 			err = result.Err()

@@ -583,7 +583,10 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) finding {
 			Severity: api.SeverityRisk,
 			Text:     "its only copy is damaged or cannot be opened",
 			Detail:   fault.Detail,
-			Remedy:   checkDisk("Check the storage of group "+volume.Group+" on node "+fault.Node, fault.Node),
+			Remedy: join(
+				checkDisk("Check the storage of group "+volume.Group+" on node "+fault.Node, fault.Node),
+				run(", and then run ", holdfast("volume", "check", volume.Name)),
+			),
 		}
 	}
 
@@ -652,6 +655,10 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) finding {
 	return alert
 }
 
+// RebuildSpareBytes must be free besides the volume's reserve for a copy to be rebuilt beside the
+// damaged one. The node leaves that much free while it receives a copy.
+const RebuildSpareBytes = 32 << 20
+
 // lacksRoomToRebuild reports whether one of two copies could be rebuilt only by deleting it first,
 // which is left to the administrator.
 func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
@@ -665,7 +672,7 @@ func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
 	if copies != 2 || node == nil {
 		return false
 	}
-	return !node.Disk(volume.Disk).FitsSecondCopy(volume, volume.Space.ReserveBytes)
+	return !node.Disk(volume.Disk).FitsSecondCopy(volume, volume.Space.ReserveBytes+RebuildSpareBytes)
 }
 
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies
