@@ -238,6 +238,10 @@ func TestFastPartAwaitsFencing(t *testing.T) {
 		time.Sleep(time.Second)
 
 		c.Kill(a)
+		c.AwaitStatus(b, func(s *api.Status) bool {
+			moves := s.NodeNamed(b.Name).Disks[0].Moves
+			return len(moves) == 1 && moves[0].Problem == "waiting until the volume's other nodes are back"
+		})
 		time.Sleep(30 * time.Second)
 		nodetest.AwaitFiles(t, 0, b.Dir, datadir.Volumes, "*", fastpart.Pointer)
 
