@@ -42,6 +42,10 @@ func (v virtual) add(_ device, p netip.Prefix, lifetime time.Duration) error {
 	return nil
 }
 
+func (v virtual) addCarried(dev device, p netip.Prefix, _ netip.Addr, lifetime time.Duration) error {
+	return v.add(dev, p, lifetime)
+}
+
 func (v virtual) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	v.platform.Tickle(server, clients)
 	return nil
