@@ -69,6 +69,10 @@ func fraction(used, limit uint64) float64 {
 	return float64(used) / float64(limit)
 }
 
+// DeletedClaimMark is the name of the snapshot with which a provisioner marks the files of a
+// deleted claim, to delete them with the claim's last snapshot. They cannot be exported meanwhile.
+const DeletedClaimMark = "csi-claim-deleted"
+
 // Dataset is the files of an export, without those of the exports nested in it. It remains after
 // the export is removed.
 type Dataset struct {

@@ -46,6 +46,11 @@ func (v *Volume) Frees(ctx context.Context, path string, names []string, enough 
 	return v.catalog.Frees(ctx, path, names, enough)
 }
 
+// HasSnapshot reports whether a dataset at path has the named snapshot.
+func (v *Volume) HasSnapshot(path, name string) (bool, error) {
+	return v.catalog.HasSnapshot(path, name)
+}
+
 // CheckDatasets checks an export table against the snapshots; see dataset.Catalog.
 func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckDatasets(exports) }
 

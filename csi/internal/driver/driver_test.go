@@ -196,6 +196,11 @@ func testAdministrators(fixture *fixture) {
 	// So does the data of a deleted claim that an administrator has exported again.
 	snapshot = fixture.snapshot(id, "rescue")
 	fixture.remove(id)
+	_, err = admin.Apply(fixture.ctx, api.ApplyRequest{Base: must(admin.Config(fixture.ctx)).Revision, Spec: saved})
+	if err == nil || !strings.Contains(err.Error(), tombstone) {
+		fixture.t.Fatalf("a rescue that leaves the tombstone: got %v, want a refusal that names it", err)
+	}
+	must(admin.DeleteSnapshots(fixture.ctx, "main", api.DeleteSnapshotOptions{Path: id, Name: tombstone}))
 	must(admin.Apply(fixture.ctx, api.ApplyRequest{Base: must(admin.Config(fixture.ctx)).Revision, Spec: saved}))
 	must(fixture.DeleteSnapshot(fixture.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
 	fixture.wantContent(id, "data")

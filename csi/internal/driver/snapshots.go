@@ -19,7 +19,7 @@ const snapshotPrefix = "csi."
 
 // tombstone is the snapshot that marks a deleted claim. A missing export cannot be that mark,
 // because an administrator may have removed it from a claim that is still needed.
-const tombstone = "csi-claim-deleted"
+const tombstone = api.DeletedClaimMark
 
 // clonePrefix starts the name of the temporary snapshot from which a claim is cloned.
 const clonePrefix = "csi-clone."

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/volume"
 )
@@ -13,6 +14,12 @@ import (
 // checkExports calls Volume.CheckDatasets for the exports that a change would result in.
 func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange) (api.None, error) {
 	return api.None{}, s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
+		for _, path := range change.Add {
+			if err := checkNotDeletedClaim(v, s.spec.Load().Name, path); err != nil {
+				return err
+			}
+		}
+
 		slices.Sort(change.Remove)
 		paths := slices.DeleteFunc(s.spec.Load().ExportPaths(), func(path string) bool {
 			_, removed := slices.BinarySearch(change.Remove, path)
@@ -23,6 +30,17 @@ func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange)
 		slices.Sort(paths)
 		return v.CheckDatasets(slices.Compact(paths))
 	})
+}
+
+// checkNotDeletedClaim refuses to export the files of a deleted claim that are still marked. The
+// provisioner would delete them whenever it finds the mark without an export, however much later.
+func checkNotDeletedClaim(v *volume.Volume, name, path string) error {
+	marked, err := v.HasSnapshot(path, api.DeletedClaimMark)
+	if err != nil || !marked {
+		return err
+	}
+	return cause.Errorf(cause.Conflict, "%s is a deleted claim, whose files go with its last snapshot. "+
+		"To keep them, first run `holdfast snapshot delete %s %[1]s %[3]s`", path, name, api.DeletedClaimMark)
 }
 
 // awaitExport waits until a change to an export, which was made at query.Revision of the

@@ -194,6 +194,17 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 	})
 }
 
+// HasSnapshot reports whether a dataset at path has the named snapshot.
+func (cat *Catalog) HasSnapshot(path, name string) (found bool, err error) {
+	err = cat.base.Inspect(func(tx *txn.Tx) error {
+		if dataset, refusal := tx.Datasets.At(path); refusal == nil {
+			found = dataset.Find(func(snapshot *schema.Snapshot) bool { return snapshot.Name == name }) != nil
+		}
+		return nil
+	})
+	return found, err
+}
+
 // describe returns the public view of a dataset. counting comes from Manager.PathsBeingCounted.
 func (dm *Manager) describe(dataset *schema.Dataset, counting map[string]bool) Info {
 	total := schema.CounterKey{Dataset: dataset.Root}
