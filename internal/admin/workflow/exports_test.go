@@ -3,6 +3,7 @@ package workflow
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"testing"
 
@@ -19,9 +20,11 @@ type destroyer struct {
 	fakeCluster
 	result cluster.Result
 	steps  []string
+	bases  []uint64 // of the commands
 }
 
-func (d *destroyer) Do(context.Context, string, cluster.Command) (cluster.Result, error) {
+func (d *destroyer) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	d.bases = append(d.bases, cmd.SetExport.Base)
 	return d.result, nil
 }
 
@@ -78,5 +81,30 @@ func TestDestroyExport(t *testing.T) {
 				t.Errorf("the leader took the steps %q, want %q", fake.steps, tt.want)
 			}
 		})
+	}
+}
+
+// TestStalledCloneOfDeletedClaim lets a claim be exported and deleted through another node, after
+// this one has made its files and seen them.
+func TestStalledCloneOfDeletedClaim(t *testing.T) {
+	spec := config.NewVolume("v")
+	fake := &destroyer{result: cluster.Result{Code: cluster.CodeConflict, Error: "changed concurrently"}}
+	fake.state = cluster.State{Revision: 6, Volumes: []cluster.Volume{{Spec: spec}}}
+	deleted := false
+	leader := func(context.Context, *api.Operation, string, any, any) error {
+		if deleted {
+			return api.NotFound("export", "/claim", nil)
+		}
+		deleted = true
+		fake.state.Revision += 2
+		return nil
+	}
+
+	claim := config.NewExport("/claim")
+	claim.Claim.Name = "default/claim"
+	set := &cluster.SetExport{Volume: "v", Path: claim.Path, Export: &claim, Add: true}
+	_, err := Volumes{Env: Env{Cluster: fake, OnLeader: leader}}.exportClone(t.Context(), &spec, set)
+	if api.HTTPStatus(err) != http.StatusNotFound || !slices.Equal(fake.bases, []uint64{6}) {
+		t.Errorf("got %v after commands based on %v, want \"not found\" after one based on 6", err, fake.bases)
 	}
 }

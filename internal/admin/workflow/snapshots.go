@@ -405,7 +405,7 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 	w.recordEvent(ctx, name, "snapshot %s of %s was cloned to %s", request.Name, request.Path, request.To)
 
 	// The clone exists now, so it is exported even if the caller has gone.
-	change, err := w.commitExport(context.WithoutCancel(ctx), &volume.Spec, set)
+	change, err := w.exportClone(context.WithoutCancel(ctx), &volume.Spec, set)
 	if err != nil {
 		return change, fmt.Errorf(
 			"the clone was made, but is not exported (export it with `holdfast export add %s %s`): %w",
@@ -432,6 +432,31 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 		return change, fmt.Errorf("the clone has begun, but %w", err)
 	}
 	return change, nil
+}
+
+// exportClone commits the export of a clone that has just been made.
+func (w Volumes) exportClone(
+	ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport,
+) (api.Change, error) {
+	if !set.Export.IsClaim() {
+		return w.commitExport(ctx, before, set)
+	}
+
+	// If this node stalls, the provisioner exports the clone through another, and may even delete
+	// the claim. The export must not return then. Both steps change the revision, so the command is
+	// based on one at which the files still existed.
+	return api.RetryStale(func() (api.Change, error) {
+		state, err := w.Cluster.State(ctx)
+		if err != nil {
+			return api.Change{}, err
+		}
+		set.Base = state.Revision
+
+		if _, err := onLeader(ctx, w.Env, api.OpDatasets, set.Volume, api.DatasetOptions{Path: set.Path}); err != nil {
+			return api.Change{}, err
+		}
+		return w.commitExport(ctx, before, set)
+	})
 }
 
 // cloneExport returns the configuration of a clone's export. source is the export that is cloned,
