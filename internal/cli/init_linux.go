@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/network/identity"
 )
 
@@ -253,6 +254,11 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *ne
 	dirs = append(dirs, slices.Sorted(maps.Values(m.o.local().Disks))...)
 	dirs = append(dirs, slices.Compact(slices.Sorted(maps.Values(m.o.local().Fast)))...)
 	m.o.warnOfFindings(doctor.RunCopyOnWrite(cmd.Context(), dirs))
+	if exports := knfsd.Exposing(m.o.dataDir()); len(exports) > 0 {
+		m.o.warn([]string{fmt.Sprintf("the kernel's NFS server exports %s, so its clients can read and change this "+
+			"node's keys in %s. Once that server has stopped, run `holdfast cert rotate`, and then again with --finish",
+			strings.Join(exports, " and "), m.o.dataDir())})
+	}
 
 	started := false
 	if !flags.noStart && m.serviceInstalled(cmd.Context()) {
