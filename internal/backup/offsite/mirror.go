@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
@@ -280,6 +281,9 @@ func (js *Jobs) Mirror(ctx context.Context, request api.MirrorRequest, say func(
 	case api.MirrorPromote:
 		act = (*mirrorJob).promote
 	case api.MirrorDemote:
+		if err := js.checkMayDemote(ctx, request.Export); err != nil {
+			return api.MirrorResult{}, err
+		}
 		act = (*mirrorJob).demote
 	default:
 		return api.MirrorResult{}, api.Errorf(http.StatusBadRequest, "the action must be sync, promote or demote")
@@ -302,6 +306,21 @@ func (js *Jobs) Mirror(ctx context.Context, request api.MirrorRequest, say func(
 		return api.MirrorResult{}, err
 	}
 	return api.MirrorResult{MirrorStatus: mirror.status(), Note: note}, nil
+}
+
+// checkMayDemote refuses a remote caller's demotion of an export whose snapshot schedule is locked.
+// A read-only side takes no scheduled snapshots, and the lock must hold against a stolen
+// credential.
+func (js *Jobs) checkMayDemote(ctx context.Context, path string) error {
+	export := js.Spec().Export(path)
+	if export == nil || export.Snapshots.LockedUntil == "" || !apiserver.CallerOf(ctx).Credential.Remote() {
+		return nil
+	}
+	if !export.Snapshots.LockEnd().After(time.Now()) {
+		return nil
+	}
+	return api.Errorf(http.StatusForbidden, "the snapshot schedule of %s is locked until %s, and would pause while "+
+		"the export is read-only: run this command on a data node, without --node", path, export.Snapshots.LockedUntil)
 }
 
 // sync implements api.MirrorSync.

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -1108,4 +1109,33 @@ func TestLostBackups(t *testing.T) {
 		jobs, _ = vol.lead()
 		expect(false)
 	})
+}
+
+func TestDemotionOfLockedSchedule(t *testing.T) {
+	for _, tt := range []struct {
+		name, lockedUntil string
+		credential        cluster.Credential
+		wantRefusal       bool
+	}{
+		{"remote", "2010-01-01", cluster.Credential{User: "admin"}, true},
+		{"local", "2010-01-01", cluster.Credential{}, false},
+		{"the lock has ended", "1999-01-01", cluster.Credential{User: "admin"}, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				vol := newTestVolume(t, "/m")
+				export := config.NewExport("/m")
+				export.Snapshots.LockedUntil = tt.lockedUntil
+				vol.spec.Exports = []config.Export{export}
+				vol.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "far"}}
+				jobs, _ := vol.lead()
+
+				ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Credential: tt.credential})
+				request := api.MirrorRequest{Export: "/m", Action: api.MirrorDemote, Force: true}
+				if _, err := jobs.Mirror(ctx, request, func(string) {}); (err != nil) != tt.wantRefusal {
+					t.Errorf("got %v, want a refusal: %t", err, tt.wantRefusal)
+				}
+			})
+		})
+	}
 }
