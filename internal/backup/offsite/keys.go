@@ -52,6 +52,13 @@ func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(str
 	owner := ownerOf(js.ID, js.Cluster, js.Spec().Name, step.Job)
 	checkOwner := func(repo *repository.Repository) error { return repo.CheckOwner(owner) }
 
+	js.keyMu.Lock()
+	defer js.keyMu.Unlock()
+	// A repository holds one offer. If another change has come first, the job depends on that.
+	if job := js.Spec().Backup(step.Job); job != nil && job.Repository.KeyFile != step.Repository.KeyFile {
+		return api.None{}, conflict("backup job %s was changed in the meantime: repeat the command", step.Job)
+	}
+
 	err := runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
 		_, err := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, checkOwner)
 		return err
@@ -79,7 +86,22 @@ func (js *Jobs) confirmKey(ctx context.Context, step peerapi.BackupKey, _ func(s
 	if err != nil {
 		return api.None{}, err
 	}
-	return api.None{}, runInterruptible(ctx, job.ctx, job.confirmOwnKey)
+	js.keyMu.Lock()
+	defer js.keyMu.Unlock()
+	return api.None{}, runInterruptible(ctx, job.ctx, func(ctx context.Context) error {
+		err := job.confirmOwnKey(ctx)
+		if !errors.Is(err, repository.ErrWrongKey) || step.Repository.KeyFile == step.NewKeyFile {
+			return err
+		}
+
+		// A concurrent change has replaced the offer before the job got its key. That change will
+		// fail, because the job's settings are no longer those that it has read.
+		checkOwner := func(repo *repository.Repository) error { return repo.CheckOwner(job.owner()) }
+		if _, offerErr := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, checkOwner); offerErr != nil {
+			return errors.Join(err, offerErr)
+		}
+		return job.confirmOwnKey(ctx)
+	})
 }
 
 // confirmOwnKey makes the job's key the current one of its repository.

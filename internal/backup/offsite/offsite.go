@@ -132,6 +132,8 @@ type Jobs struct {
 	reconciliations *wait.Changes
 	// groupMu is held shared while a group of batches is being proposed and applied.
 	groupMu wait.RWMutex
+	// keyMu is held while a key is offered to a repository, or confirmed, at a caller's request.
+	keyMu wait.Mutex
 
 	mu           sync.Mutex
 	backups      map[string]*backupJob // by name

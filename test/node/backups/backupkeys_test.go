@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -93,6 +94,30 @@ func TestChangeBackupKey(t *testing.T) {
 			}
 		}
 		expectNewKey(c, other)
+	})
+}
+
+// TestConcurrentBackupKeyChanges starts a second change at various points of the first.
+func TestConcurrentBackupKeyChanges(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, _ := newKeySite(t)
+		for round := range 12 {
+			var changes sync.WaitGroup
+			var failures [2]error
+			for i := range failures {
+				file := fmt.Sprintf("key-%d-%d", round, i)
+				c.PutSecret(file, strings.Repeat(file, 5))
+				changes.Go(func() {
+					time.Sleep(time.Duration(i*round*round) * 100 * time.Microsecond)
+					request := api.BackupKeyRequest{NewKeyFile: file}
+					_, failures[i] = c.Nodes[i].API().ChangeBackupKey(c.Context(), "v", request)
+				})
+			}
+			changes.Wait()
+
+			t.Logf("round %d: %v", round, failures)
+			c.RunBackup(c.Leader())
+		}
 	})
 }
 
