@@ -126,6 +126,11 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 				"the node is removed from the cluster and its copies are rebuilt from the others; "+
 				"data that only it has is lost", old.Name),
 		}
+	} else if !request.Force && old.State == api.NodeSilent && !old.Gone() {
+		result.Warnings = []string{
+			fmt.Sprintf("node %s is not known to have been away for a minute, so it may only be restarting: "+
+				"use this token only if its disk is lost", old.Name),
+		}
 	}
 	return result, err
 }
