@@ -1,7 +1,13 @@
 package boot
 
 import (
+	"context"
 	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
@@ -9,6 +15,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"holdfast/client"
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/amazon/amazontest"
 	"holdfast/cloud/aws/internal/ebs"
@@ -132,5 +139,26 @@ func TestVerify(t *testing.T) {
 		if err := s.verify(&ebs.Volume{}); amazon.Refused(err) == accepted {
 			t.Errorf("verify after %q: got %v, want accepted=%v", script, err, accepted)
 		}
+	}
+}
+
+// TestNewAddressIsNotPublishedYet checks that a change of the address does not end the wait.
+func TestNewAddressIsNotPublishedYet(t *testing.T) {
+	fake := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = io.WriteString(w, "{}")
+	}))
+	defer fake.Close()
+	address := fake.Listener.Addr().String()
+	node := client.WebVia(address, "token", func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	})
+	defer node.Close()
+
+	server := new(Server)
+	server.DNSName = "nfs.example.com"
+	err := server.updateAddress(t.Context(), node, netip.MustParseAddr("10.0.0.5"), "eth0")
+	if err == nil || !strings.Contains(err.Error(), "there is no volume") {
+		t.Errorf("got %v, want the problem in the node's empty status", err)
 	}
 }

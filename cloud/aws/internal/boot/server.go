@@ -326,8 +326,7 @@ func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) 
 }
 
 // publish gives the Holdfast volume its address on the interface nic, and directs clients to this
-// instance. The node's resource agent publishes that address in the background, and may not have
-// finished when this function returns.
+// instance. It returns once the node's resource agent has published that address.
 func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.NIC) error {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -361,9 +360,9 @@ func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.N
 	return nil
 }
 
-// updateAddress makes the volume's address match the settings. If it matches already, updateAddress
-// returns the problem that keeps clients from being served, if there is one. primaryIP and device
-// are the address and the local name of the instance's primary interface.
+// updateAddress makes the volume's address match the settings, and returns the problem that keeps
+// clients from being served, if there is one. primaryIP and device are the address and the local
+// name of the instance's primary interface.
 func (s *Server) updateAddress(ctx context.Context, node *client.Client, primaryIP netip.Addr, device string) error {
 	volume, err := node.Volume(ctx, volumeName, api.VolumeOptions{})
 	if err != nil {
@@ -373,8 +372,9 @@ func (s *Server) updateAddress(ctx context.Context, node *client.Client, primary
 	want := volume.Spec.Clone()
 	s.setAddress(&want, primaryIP, device)
 	if !want.Address.Equal(&volume.Spec.Address) || want.Listen != volume.Spec.Listen {
-		_, err := node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true})
-		return err
+		if _, err := node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true}); err != nil {
+			return err
+		}
 	}
 
 	if problem := check(ctx, node).problem; problem != "" {
