@@ -136,3 +136,6 @@ const OverwritesProceed = release12
 // LimitedRefusals leaves the audit records of all refused requests to the leader, which limits
 // their rate.
 const LimitedRefusals = release12
+
+// SparedDatagrams keeps the cached replies to calls over UDP when calls over TCP fill the cache.
+const SparedDatagrams = release12

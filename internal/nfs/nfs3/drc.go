@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 )
@@ -145,7 +146,12 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 	rc.link(entry)
 	tx.Put(drcKeyPrefix, entry.recordKey(), value)
 
-	for victim := rc.victim(key.client); victim != nil; victim = rc.victim(key.client) {
+	sparesDatagrams := tx.Version() >= clusterversion.SparedDatagrams
+	for {
+		victim := rc.victim(key.client, sparesDatagrams)
+		if victim == nil {
+			return
+		}
 		rc.drop(tx, victim)
 	}
 }
@@ -153,10 +159,10 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 // victim returns the entry to evict after the given client has added an entry, or nil if none must
 // be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
 // clients cannot push out replies that a quiet client may still need.
-func (rc *replyCache) victim(client [16]byte) *drcEntry {
-	// Entries of calls over UDP do not count toward drcMaxEntries; see datagramClient. They can
-	// still be picked when a call over TCP overfills the cache. That makes no room, so add goes on
-	// evicting until a TCP entry is picked.
+func (rc *replyCache) victim(client [16]byte, sparesDatagrams bool) *drcEntry {
+	// Entries of calls over UDP do not count toward drcMaxEntries; see datagramClient. Evicting one
+	// therefore makes no room, and is done only in the cluster versions that have always done it.
+	spared := func(client [16]byte) bool { return sparesDatagrams && client == datagramClient }
 	datagrams := 0
 	if list := rc.clients[datagramClient]; list != nil {
 		datagrams = list.count
@@ -170,12 +176,19 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 		return nil
 	case len(rc.clients) > drcFairClients:
 		// Searching so many clients for each call would cost too much.
-		return rc.oldest
+		oldest := rc.oldest
+		for spared(oldest.key.client) {
+			oldest = oldest.next
+		}
+		return oldest
 	}
 
 	// Map iteration order does not matter, because no two clients have the same oldest entry.
 	var busiest *drcClient
-	for _, list := range rc.clients {
+	for client, list := range rc.clients {
+		if spared(client) {
+			continue
+		}
 		if busiest == nil || list.evictsBefore(busiest) {
 			busiest = list
 		}

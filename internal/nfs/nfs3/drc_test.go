@@ -500,3 +500,29 @@ func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 			len(s.p.drc.entries), s.p.drc.oldest == first, 1+drcMaxClientEntries)
 	}
 }
+
+func TestFullCacheSparesDatagrams(t *testing.T) {
+	const datagrams = drcMaxClientEntries
+	for _, clients := range []int{8, 2 * drcFairClients} {
+		s := newServer(t)
+		args := encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})
+		call := rpctest.MustParse(s.record(s.xid, procRemove, args))
+		for range datagrams {
+			s.apply(&volume.Entry{
+				Kind:      volume.EntryCall,
+				Client:    s.client,
+				Transport: exportfs.TransportUDP,
+				Rules:     s.rules,
+				Call:      call,
+			})
+			call.XID++
+		}
+		for i := range clients {
+			s.fill(fmt.Sprintf("10.1.%d.%d:1", i/256, i%256), drcMaxEntries/clients+1)
+		}
+
+		if got := len(s.p.drc.entries); got != drcMaxEntries+datagrams {
+			t.Errorf("with %d clients: got %d entries, want %d", clients, got, drcMaxEntries+datagrams)
+		}
+	}
+}
