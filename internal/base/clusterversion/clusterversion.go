@@ -139,3 +139,7 @@ const LimitedRefusals = release12
 
 // SparedDatagrams keeps the cached replies to calls over UDP when calls over TCP fill the cache.
 const SparedDatagrams = release12
+
+// PreferredFlavors offers the pseudo file system's flavors in the order of the exports that leave a
+// client the choice.
+const PreferredFlavors = release12

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -76,6 +77,30 @@ func TestSecinfo(t *testing.T) {
 	c.want(nfsstatus.ErrNoEnt, putrootfh(), parent)
 	c.want(nfsstatus.ErrNoEnt, putrootfh(), secinfo("missing"))
 	c.want(nfsstatus.ErrNoFileHandle, putrootfh(), secinfo("data"), getfh()) // it consumes the filehandle
+}
+
+func TestPseudoFlavors(t *testing.T) {
+	const sys, krb5 = exportfs.FlavorSys, exportfs.FlavorKrb5
+	for _, tt := range []struct {
+		version       uint32
+		first, second []exportfs.Flavor
+		want          exportfs.Flavor
+	}{
+		{clusterversion.PreferredFlavors, []exportfs.Flavor{sys}, []exportfs.Flavor{krb5, sys}, krb5},
+		{clusterversion.PreferredFlavors, []exportfs.Flavor{sys, krb5}, []exportfs.Flavor{krb5, sys}, krb5},
+		{clusterversion.PreferredFlavors, []exportfs.Flavor{krb5}, []exportfs.Flavor{sys, krb5}, sys},
+		{clusterversion.Oldest, []exportfs.Flavor{sys}, []exportfs.Flavor{krb5, sys}, sys},
+	} {
+		rules := make([]exportfs.Rule, 2)
+		for i, flavors := range [][]exportfs.Flavor{tt.first, tt.second} {
+			for j, flavor := range flavors {
+				rules[i].Security.Grants[j].Flavor = flavor
+			}
+		}
+		if got := pseudoFlavors(rules, tt.version); len(got) != 2 || got[0] != tt.want {
+			t.Errorf("%+v: got %v, want both flavors, and %v first", tt, got, tt.want)
+		}
+	}
 }
 
 func TestExchangeIDProtection(t *testing.T) {

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
@@ -166,7 +167,7 @@ const kerberosOID = "\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"
 func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 	flavors := fh.rule.Security.Flavors()
 	if fh.pseudo() {
-		flavors = c.pseudoFlavors()
+		flavors = pseudoFlavors(c.req.Rules, c.tx.Version())
 	}
 
 	c.reply.Uint32(uint32(len(flavors)))
@@ -188,20 +189,35 @@ func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 
 // pseudoFlavors returns the flavors to offer for the pseudo file system, which accepts all. A
 // client keeps its first choice until an export refuses it, so the order matters. It is that of the
-// client's rules, and within a rule that of preference. AUTH_SYS is added last if no rule has it.
-func (c *compound) pseudoFlavors() (all []exportfs.Flavor) {
-	for i := range c.req.Rules {
-		for _, flavor := range c.req.Rules[i].Security.Flavors() {
-			if !slices.Contains(all, flavor) {
-				all = append(all, flavor)
-			}
-		}
+// client's rules by choiceRank, and within a rule that of preference. AUTH_SYS is added last if no
+// rule has it.
+func pseudoFlavors(rules []exportfs.Rule, version uint32) (all []exportfs.Flavor) {
+	var offers [][]exportfs.Flavor
+	for i := range rules {
+		offers = append(offers, rules[i].Security.Flavors())
+	}
+	if version >= clusterversion.PreferredFlavors {
+		slices.SortStableFunc(offers, func(a, b []exportfs.Flavor) int { return choiceRank(a) - choiceRank(b) })
 	}
 
-	if !slices.Contains(all, exportfs.FlavorSys) {
-		all = append(all, exportfs.FlavorSys)
+	for _, flavor := range append(slices.Concat(offers...), exportfs.FlavorSys) {
+		if !slices.Contains(all, flavor) {
+			all = append(all, flavor)
+		}
 	}
 	return all
+}
+
+// choiceRank is lower the more an export depends on a client's first choice. One with a single
+// flavor corrects a wrong choice, whereas one with several would let the client stay on AUTH_SYS.
+func choiceRank(flavors []exportfs.Flavor) int {
+	switch {
+	case len(flavors) == 1:
+		return 2
+	case flavors[0].Kerberos():
+		return 0
+	}
+	return 1
 }
 
 // The operations of SP4_MACH_CRED (RFC 8881 section 2.10.8.3): those that only a client's machine
