@@ -36,6 +36,9 @@ func (n Nodes) checkSuccessors(ctx context.Context, name string) error {
 		if volume.OnGroup() {
 			holders = state.GroupNodes(volume.Spec.Group)
 		}
+		if !slices.Contains(holders, leaving.ID) {
+			continue // the removal changes nothing for its jobs
+		}
 		if len(holders) > 1 {
 			holders = slices.DeleteFunc(slices.Clone(holders), func(node uint64) bool { return node == leaving.ID })
 		}

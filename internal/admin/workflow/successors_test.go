@@ -1,6 +1,8 @@
 package workflow
 
 import (
+	"context"
+	"errors"
 	"testing"
 
 	"holdfast/client/api"
@@ -37,6 +39,34 @@ func TestSuccessorNeedsRoomForAllVolumes(t *testing.T) {
 		err := checkSuccessorsHaveRoom(state, status, map[uint32][]uint64{1: {2}, 2: {2}})
 		if fits := err == nil; fits != wantFits {
 			t.Errorf("with %d bytes free: got %v, want a fit: %t", free, err, wantFits)
+		}
+	}
+}
+
+// brokenRepositories finds fault with every backup job.
+type brokenRepositories struct{}
+
+func (brokenRepositories) CheckRepository(
+	context.Context, *api.VolumeRequest, *config.Backup, ...uint64,
+) ([]string, error) {
+	return nil, errors.New("no key")
+}
+
+func TestRemovalIgnoresJobsOfOtherNodes(t *testing.T) {
+	fake := new(fakeCluster)
+	for i, name := range []string{"a", "b", "c"} {
+		number := uint64(i + 1)
+		fake.state.Nodes = append(fake.state.Nodes, cluster.Node{Number: number, Name: name, Role: cluster.RoleData})
+		fake.status.Nodes = append(fake.status.Nodes, api.NodeStatus{Name: name, ID: number, State: api.NodeAnswers})
+	}
+	spec := config.VolumeSpec{Name: "v", Copies: 1, Backups: []config.Backup{{Name: "job"}}}
+	fake.state.Volumes = []cluster.Volume{{ID: 1, Spec: spec}}
+	fake.state.Volumes[0].Members = []uint64{1}
+	nodes := Nodes{Env: Env{Cluster: fake}, Repositories: brokenRepositories{}}
+
+	for name, wantRefusal := range map[string]bool{"a": true, "c": false} {
+		if err := nodes.checkSuccessors(t.Context(), name); (err != nil) != wantRefusal {
+			t.Errorf("removing %s: got %v, want a refusal: %t", name, err, wantRefusal)
 		}
 	}
 }
