@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/event"
 )
 
@@ -14,6 +15,9 @@ type Checklist struct {
 	Dismissed []string `json:"dismissed,omitzero"`
 	// Drilled is when a volume last passed a drill.
 	Drilled time.Time `json:"drilled,omitzero"`
+	// DrilledVolumes has the Volume.Handle of the volumes that have passed one. It lacks the drills
+	// from before clusterversion.DrilledVolumes.
+	DrilledVolumes []uint32 `json:"drilled_volumes,omitzero"`
 }
 
 // SetChecklist replaces Checklist.Dismissed. The proposer checks the codes, because a later release
@@ -44,10 +48,22 @@ func setChecklist(c *change, set *SetChecklist) {
 }
 
 func drillPassed(c *change, passed *DrillPassed) error {
-	if c.state.Volume(passed.Volume) == nil {
+	drilled := c.state.Volume(passed.Volume)
+	if drilled == nil {
 		return notFound("volume", passed.Volume, c.state.volumesHint())
 	}
 
+	if c.state.Version >= clusterversion.DrilledVolumes {
+		// Building the list anew drops the volumes that have been deleted.
+		var handles []uint32
+		for i := range c.state.Volumes {
+			handle := c.state.Volumes[i].Handle
+			if handle == drilled.Handle || slices.Contains(c.state.Checklist.DrilledVolumes, handle) {
+				handles = append(handles, handle)
+			}
+		}
+		c.state.Checklist.DrilledVolumes = handles
+	}
 	c.state.Checklist.Drilled = c.cmd.Time
 	c.event(event.Cluster, noNode, passed.Volume, "has passed a drill")
 	return nil

@@ -82,12 +82,15 @@ func missingPrecautions(state *cluster.State, volume *cluster.Volume, live *api.
 	return codes
 }
 
-// hasPassedDrill reports whether the cluster's last passed drill still counts. A drill that is
-// older than all volumes does not, because it tested a volume that has since been deleted.
+// hasPassedDrill reports whether a volume that still exists has passed a drill. If the cluster has
+// recorded only the time, any volume that existed then counts.
 func hasPassedDrill(state *cluster.State) bool {
-	drilled := state.Checklist.Drilled
-	existedThen := func(volume cluster.Volume) bool { return !volume.Created.After(drilled) }
-	return !drilled.IsZero() && slices.ContainsFunc(state.Volumes, existedThen)
+	record := &state.Checklist
+	passed := func(volume cluster.Volume) bool {
+		named := record.DrilledVolumes == nil || slices.Contains(record.DrilledVolumes, volume.Handle)
+		return named && !volume.Created.After(record.Drilled)
+	}
+	return !record.Drilled.IsZero() && slices.ContainsFunc(state.Volumes, passed)
 }
 
 // mirrorSides returns the exports that are the read-only side of a mirror, and whether any other is

@@ -41,6 +41,11 @@ func TestChecklist(t *testing.T) {
 			state.Checklist.Drilled = time.Unix(1, 0)
 			volume.Created = time.Unix(2, 0)
 		}},
+		{"only a newer volume was drilled", all, func() {
+			state.Checklist.Drilled = time.Unix(2, 0)
+			state.Checklist.DrilledVolumes = []uint32{volume.Handle + 1}
+			volume.Created = time.Unix(1, 0)
+		}},
 		{"referral", "notify zones", func() { volume.Spec.Exports[0].Refer = "w:/data" }},
 		{"sending mirror", "snapshots notify drill zones", func() { mirror("", "far") }},
 		{"receiving mirror", "notify zones", func() { mirror("far") }},

@@ -143,3 +143,6 @@ const SparedDatagrams = release12
 // PreferredFlavors offers the pseudo file system's flavors in the order of the exports that leave a
 // client the choice.
 const PreferredFlavors = release12
+
+// DrilledVolumes lets the checklist remember which volumes have passed a drill.
+const DrilledVolumes = release12
