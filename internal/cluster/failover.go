@@ -343,12 +343,10 @@ func (s *State) checkGroup(spec *config.GroupSpec) error {
 // node that does not hold the group removes them from its interfaces.
 func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 	for _, addr := range spec.Addresses() {
-		for i := range s.Nodes {
-			if peer, err := netip.ParseAddrPort(s.Nodes[i].Peer); err == nil && peer.Addr() == addr {
-				return refuse(CodeConflict,
-					"failover group %s: %s is the address of node %s; a group needs a floating address",
-					spec.Name, addr, s.Nodes[i].Name)
-			}
+		if node := nodeWithAddress(s, addr); node != nil {
+			return refuse(CodeConflict,
+				"failover group %s: %s is the address of node %s; a group needs a floating address",
+				spec.Name, addr, node.Name)
 		}
 
 		for i := range s.Volumes {

@@ -440,3 +440,17 @@ func TestRunnersNotReporting(t *testing.T) {
 		t.Errorf("got stuck=%v because %q, want stuck with %q", p.Stuck, p.Why, want)
 	}
 }
+
+// A node removes floating addresses that it does not hold, which would cut its second link.
+func TestSecondPeerCannotFloat(t *testing.T) {
+	b := newBench(t)
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
+	b.refusedWith(CodeConflict, "needs its own address", Command{SetNode: &SetNode{Name: "a", SecondPeer: new("10.0.0.50")}})
+
+	b.must(Command{SetNode: &SetNode{Name: "a", SecondPeer: new("10.0.1.1")}})
+	b.refusedWith(CodeConflict, "address of node a", Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.1.1/24")}})
+
+	group := groupSpec("x")
+	group.Resources = []config.GroupResource{{Address: config.Prefix(netip.MustParsePrefix("10.0.1.1/24"))}}
+	b.refusedWith(CodeConflict, "address of node a", Command{SetGroup: &SetGroup{New: true, Spec: group}})
+}

@@ -149,6 +149,19 @@ func (s *State) witness() *Node {
 	return lists.Find(s.Nodes, func(n *Node) bool { return n.Role == RoleWitness && !n.Leaving })
 }
 
+// nodeWithAddress returns the node that other nodes reach at addr, or nil. It cannot see what a
+// host name stands for.
+func nodeWithAddress(s *State, addr netip.Addr) *Node {
+	matches := func(address string) bool {
+		peer, err := netip.ParseAddrPort(address)
+		return err == nil && peer.Addr() == addr
+	}
+	checksSecond := s.Version >= clusterversion.OwnSecondPeers
+	return lists.Find(s.Nodes, func(node *Node) bool {
+		return matches(node.Peer) || (checksSecond && matches(node.SecondAddress()))
+	})
+}
+
 // CheckNodeAddress rejects the address of a volume or group as a node's peer address. If a node
 // claimed it, every later change to that volume or group would fail the collision check.
 func CheckNodeAddress(s *State, name, address string) error {
@@ -231,6 +244,11 @@ func (c *change) setNode(set *SetNode) error {
 
 	if set.SecondPeer != nil && *set.SecondPeer != node.SecondPeer {
 		node.SecondPeer = *set.SecondPeer
+		if c.state.Version >= clusterversion.OwnSecondPeers {
+			if err := CheckNodeAddress(c.state, node.Name, node.SecondAddress()); err != nil {
+				return err
+			}
+		}
 		c.state.Revision++
 		if node.SecondPeer == "" {
 			c.event(event.Config, node.Name, noVolume, "no longer has a second address")

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -167,16 +166,10 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 	if !spec.Address.Floats() {
 		return nil
 	}
-	for i := range s.Nodes {
-		peer, err := netip.ParseAddrPort(s.Nodes[i].Peer)
-		if err != nil {
-			continue // a host name
-		}
-
-		isPeer := func(addr netip.AddrPort) bool { return peer.Addr() == addr.Addr() }
-		if slices.ContainsFunc(addrs, isPeer) {
+	for _, addr := range addrs {
+		if node := nodeWithAddress(s, addr.Addr()); node != nil {
 			return refuse(CodeConflict, "volume %s: %s is the address of node %s; a volume needs a floating address",
-				spec.Name, peer.Addr(), s.Nodes[i].Name)
+				spec.Name, addr.Addr(), node.Name)
 		}
 	}
 	return nil

@@ -146,3 +146,6 @@ const PreferredFlavors = release12
 
 // DrilledVolumes lets the checklist remember which volumes have passed a drill.
 const DrilledVolumes = release12
+
+// OwnSecondPeers keeps a node's second address apart from those of volumes and failover groups.
+const OwnSecondPeers = release12
