@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -702,6 +704,10 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 	if ended.Failure != "" {
 		text += " after a failure: " + ended.Failure
 		why := ended.Failure[:min(len(ended.Failure), maxFailureBytes)]
+		if c.state.Version >= clusterversion.WholeFailureText {
+			// A part of a character would not survive a snapshot of the state unchanged.
+			why = strings.ToValidUTF8(why, "")
+		}
 		group.forgetFailure(group.Holder)
 		group.Failures = append(group.Failures, GroupFailure{Node: group.Holder, Time: c.cmd.Time, Why: why})
 	}

@@ -445,7 +445,8 @@ func TestRunnersNotReporting(t *testing.T) {
 func TestSecondPeerCannotFloat(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
-	b.refusedWith(CodeConflict, "needs its own address", Command{SetNode: &SetNode{Name: "a", SecondPeer: new("10.0.0.50")}})
+	b.refusedWith(CodeConflict, "needs its own address",
+		Command{SetNode: &SetNode{Name: "a", SecondPeer: new("10.0.0.50")}})
 
 	b.must(Command{SetNode: &SetNode{Name: "a", SecondPeer: new("10.0.1.1")}})
 	b.refusedWith(CodeConflict, "address of node a", Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.1.1/24")}})
@@ -453,4 +454,16 @@ func TestSecondPeerCannotFloat(t *testing.T) {
 	group := groupSpec("x")
 	group.Resources = []config.GroupResource{{Address: config.Prefix(netip.MustParsePrefix("10.0.1.1/24"))}}
 	b.refusedWith(CodeConflict, "address of node a", Command{SetGroup: &SetGroup{New: true, Spec: group}})
+}
+
+func TestLongFailureReason(t *testing.T) {
+	b := newBench(t)
+	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
+	give(b, 1, 0)
+	failure := strings.Repeat("€", maxFailureBytes)
+	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingStopped, Failure: failure}})
+
+	if why := b.m.State().FailoverGroup("x").Failures[0].Why; why != strings.Repeat("€", maxFailureBytes/3) {
+		t.Errorf("got the reason %q, want as many whole characters as fit", why)
+	}
 }

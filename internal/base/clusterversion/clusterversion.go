@@ -149,3 +149,6 @@ const DrilledVolumes = release12
 
 // OwnSecondPeers keeps a node's second address apart from those of volumes and failover groups.
 const OwnSecondPeers = release12
+
+// WholeFailureText shortens a failover group's failure reason between characters.
+const WholeFailureText = release12
