@@ -148,11 +148,17 @@ func (r ruleset) verdicts(need opening) (accepted, dropped, unsure bool) {
 }
 
 // evaluateFirewall warns of each port that the rules seem to block. It ignores the order of the
-// rules, so any rule that accepts a port settles the matter.
+// rules, so it cannot decide between one that accepts a port and one that drops it.
 func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
 	var all []finding
 	for _, need := range openings(want) {
 		accepted, dropped, unsure := firewall.verdicts(need)
+		if accepted && dropped {
+			// This is no warning, because it is common to accept some networks and drop the rest.
+			all = append(all, fine("One rule accepts packets for %s port %d (%s), and another drops them; "+
+				"the result depends on their order and conditions.",
+				strings.ToUpper(need.protocol), need.port, need.purpose))
+		}
 		if accepted {
 			continue
 		}

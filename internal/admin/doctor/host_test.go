@@ -372,6 +372,14 @@ func TestFirewall(t *testing.T) {
 	}
 }
 
+func TestFirewallWithOpposingRules(t *testing.T) {
+	rules := parseIptables("-A INPUT -p tcp --dport 7420 -j DROP\n-A INPUT -p tcp --dport 7420 -j ACCEPT\n")
+	got := fmt.Sprint(evaluateFirewall(rules, []requiredPort{{port: 7420}}))
+	if !strings.Contains(got, "another drops") {
+		t.Errorf("got %s, want both rules mentioned", got)
+	}
+}
+
 func TestFirewallUDP(t *testing.T) {
 	const tcp = "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 111,2049 -j ACCEPT\n"
 	ports := []requiredPort{{port: 111}, {port: 2049}}
