@@ -314,3 +314,15 @@ func TestRotation(t *testing.T) {
 		t.Error("an old password is accepted after the end")
 	}
 }
+
+func TestLogoutWithFullList(t *testing.T) {
+	auth := &Authenticator{state: func() *cluster.State { return new(cluster.State) }}
+	auth.spent = map[string]map[string]time.Time{}
+	for i := range maxSpent + 1 {
+		session := &Session{ID: fmt.Sprint(i), Expires: time.Now().Add(time.Hour)}
+		auth.End(session)
+		if got, want := auth.Ended(session), i < maxSpent; got != want {
+			t.Fatalf("session %d has ended: got %t, want %t", i, got, want)
+		}
+	}
+}

@@ -187,15 +187,18 @@ func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
 	return session, a.check(&session)
 }
 
-// End ends a session on this node, and returns the command that ends it on all others.
+// End ends a session on this node, and returns the command that ends it on all others. If this
+// node's list is full, the session lasts until the command is applied here too; see Ended.
 func (a *Authenticator) End(session *Session) cluster.Command {
 	user := session.Caller().Name
-	// The result does not matter: if this node's list is full, the command still ends the session.
 	_ = a.spend(user, session.ID, session.Expires)
 
 	ended := &cluster.EndedSession{ID: session.ID, User: user, Expires: session.Expires}
 	return cluster.Command{EndSessions: &cluster.EndSessions{Session: ended}}
 }
+
+// Ended reports whether this node refuses a session.
+func (a *Authenticator) Ended(session *Session) bool { return a.check(session) != nil }
 
 // spend marks a user's ticket or session as unusable on this node until it expires. It returns
 // false if the ID was marked already, or if the user's list is full.

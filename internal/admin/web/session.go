@@ -144,8 +144,11 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.S
 		err = result.Err()
 	}
 	if err != nil {
-		err = api.Errorf(http.StatusServiceUnavailable,
-			"you are logged out here, but the other nodes could not be told: %v", err)
+		outcome := "you are logged out here, but the other nodes could not be told"
+		if !s.cfg.Login.Ended(session) {
+			outcome = "you are still logged in, because the logout could not be recorded"
+		}
+		err = api.Errorf(http.StatusServiceUnavailable, "%s: %v", outcome, err)
 	}
 	apiserver.Answer(w, api.None{}, err)
 }
