@@ -85,7 +85,7 @@ type GroupResource struct {
 	Device string `json:"device,omitempty" check:"device"`
 	// Every is the monitor interval.
 	Every Duration `json:"every,omitempty" min:"1s" max:"24h"`
-	// Timeout limits the start and stop operations. 0 means the agent's own timeout, or
+	// Timeout limits the start, stop and monitor operations. 0 means the agent's own timeout, or
 	// DefaultResourceTimeout.
 	Timeout Duration `json:"timeout,omitempty" min:"1s" max:"24h"`
 }

@@ -86,7 +86,7 @@ type VolumeSpec struct {
 	// While less than this is free, writes that need space are refused.
 	Reserve Size `json:"reserve" default:"1GiB" min:"64MiB" flag:"reserve" warn:"higher: writes will fail while a node has less free space than this"`
 	// ScrubRate is the amount of data per second that each copy reads and verifies in the
-	// background.
+	// background. Without a scrub, files are not defragmented either.
 	ScrubRate Size `json:"scrub_rate" default:"20MiB" min:"1MiB" zero:"no scrub" warn:"removal: damage will be found only when clients read it"`
 	// RebuildRate is the amount of data per second that a copy may receive while it is being
 	// rebuilt, or read during a check.
