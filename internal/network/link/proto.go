@@ -47,8 +47,9 @@ func access(proto string) identity.Access {
 // isBulk reports whether a protocol carries enough data to justify large buffers.
 func isBulk(proto string) bool { return proto == ProtoRaft || proto == ProtoNFS }
 
-// keepAlive detects a dead peer on an idle connection.
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
+// keepAlive detects a dead peer on an idle connection. Linux gives up after the user timeout,
+// whatever Count says, so the probes must start early enough for one of them to be lost.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}
 
 // defaultUserTimeout is how long sent bytes may stay unacknowledged before a connection counts as
 // dead.
