@@ -481,9 +481,12 @@ func (o *options) printVerification(result *api.Verification, args []string, all
 	case newestComplete:
 		return errors.New("the repository is damaged, but the newest backup can be restored: check its storage. " +
 			"Damaged older backups stay until they expire")
+	case len(args) == 0:
+		// A repository that is named by its location may have no job, and even no cluster.
+		return errors.New("the repository is damaged: check its storage, and make a new backup in another repository")
 	}
 	return fmt.Errorf("the repository is damaged: check its storage, and make an independent backup with "+
-		"`holdfast backup run %s --full`", cmp.Or(strings.Join(args, " "), "VOLUME"))
+		"`holdfast backup run %s --full`", strings.Join(args, " "))
 }
 
 func newBackupVerify(o *options) *cobra.Command {
