@@ -410,15 +410,28 @@ func failbackText(spec *config.VolumeSpec) string {
 	return text + "; returns only when moved manually"
 }
 
+// exportTable lists exports. It has a column for their rarer settings only if any has one.
+func exportTable(exports []config.Export) *table {
+	if !slices.ContainsFunc(exports, func(e config.Export) bool { return otherSettings(&e) != "" }) {
+		plain := newTable("EXPORT", "CLIENTS")
+		for _, e := range exports {
+			plain.row(e.Path, clientList(e.Clients))
+		}
+		return plain
+	}
+
+	wide := newTable("EXPORT", "CLIENTS", "OTHER")
+	for _, e := range exports {
+		wide.row(e.Path, clientList(e.Clients), otherSettings(&e))
+	}
+	return wide
+}
+
 // printParts prints the tables of a volume's exports, replicas and clients. Each table is aligned
 // separately, so that a long client name does not shift the other tables' columns.
 func printParts(o *options, volume *api.Volume) error {
 	var tables []*table
-	exports := newTable("EXPORT", "CLIENTS")
-	for _, e := range volume.Spec.Exports {
-		exports.row(e.Path, clientList(e.Clients))
-	}
-	tables = append(tables, exports)
+	tables = append(tables, exportTable(volume.Spec.Exports))
 
 	if status := volume.Status; status != nil {
 		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND", "ENCRYPTED")
