@@ -126,6 +126,9 @@ func (l *Local) checkDisk(name string) error {
 		return fmt.Errorf("%s is the data directory, which volumes use by default; give the disk its own directory",
 			dir)
 	}
+	if err := l.checkNotManaged(dir); err != nil {
+		return err
+	}
 
 	for _, other := range l.DiskNames() {
 		inside := strings.HasPrefix(filepath.Clean(dir)+"/", filepath.Clean(l.Disks[other])+"/")
@@ -176,6 +179,23 @@ func (l *Local) checkFast(name string) error {
 		return fmt.Errorf("%q must be an absolute path", dir)
 	case filepath.Clean(dir) == filepath.Clean(slow):
 		return fmt.Errorf("%s is the disk itself; specify a directory on an SSD", dir)
+	}
+	return l.checkNotManaged(dir)
+}
+
+// managedDirs are the directories of a disk whose contents the node moves or deletes. They repeat
+// the names in package datadir, which the client must not import.
+var managedDirs = []string{"volumes", "trash", "restore", "adopt", "release", "kept", "fast-parts"}
+
+// checkNotManaged refuses a place in one of the managedDirs.
+func (l *Local) checkNotManaged(dir string) error {
+	for _, disk := range append([]string{l.Data}, slices.Sorted(maps.Values(l.Disks))...) {
+		for _, name := range managedDirs {
+			own := filepath.Join(disk, name)
+			if strings.HasPrefix(filepath.Clean(dir)+"/", own+"/") {
+				return fmt.Errorf("the node deletes files in %s; specify a directory outside it", own)
+			}
+		}
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/examples"
+	"holdfast/internal/storage/datadir"
 )
 
 func TestInvalidLocals(t *testing.T) {
@@ -163,6 +164,8 @@ func TestLocalDisks(t *testing.T) {
 		"disks: {fast: /a, bulk: /ab}":                       "",
 		"disks:\n  fast: /a\n":                               "",
 		"disks: {fast: /a}\nfast: {data: /a}":                "",
+		"disks: {a: /var/lib/holdfast/trash/a}":              "deletes files",
+		"disks: {a: /a}\nfast: {a: /a/restore}":              "deletes files",
 		"disks: {fast: /a}\nfast: {fast: /var/lib/holdfast}": "",
 		"fast: {bulk: /ssd}":                                 "no disk is named",
 		"fast: {data: ssd}":                                  "absolute path",
@@ -180,5 +183,15 @@ func TestLocalDisks(t *testing.T) {
 		} else if want == "" && l.Disks["fast"] != "/a" {
 			t.Errorf("%q: got the disks %v, want fast at /a", text, l.Disks)
 		}
+	}
+}
+
+func TestManagedDirs(t *testing.T) {
+	want := []string{
+		datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Adopted, datadir.Released, datadir.Kept,
+		datadir.FastParts,
+	}
+	if !slices.Equal(managedDirs, want) {
+		t.Errorf("got %q, want %q", managedDirs, want)
 	}
 }
