@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,12 +70,14 @@ func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, 
 		release, err = site.ReleaseOrphan(request.Volume, to, func() error { return request.Confirm(to) })
 	case isNew:
 		release, err = n.deleteVolume(ctx, site, data, to, request)
-	case release.To != to:
-		err = fmt.Errorf("an earlier command started to release a volume %s into %s: specify that directory to resume",
-			request.Volume, release.To)
 	}
 	if err != nil {
 		return nil, err
+	}
+	if release.To != to {
+		return nil, fmt.Errorf(
+			"an earlier command started to release a volume %s into %s: specify that directory to resume",
+			request.Volume, release.To)
 	}
 	return release, n.finishRelease(ctx, release, request)
 }
@@ -172,6 +175,10 @@ func (n *Node) deleteVolume(
 ) (*Release, error) {
 	name := request.Volume
 	volume, err := n.awaitOnlyCopy(ctx, name)
+	if api.HTTPStatus(err) == http.StatusNotFound && Releasing(data, name) {
+		// An earlier attempt has deleted the volume, and the node is about to give up its files.
+		return n.awaitFiles(ctx, site, name)
+	}
 	if err != nil {
 		return nil, err
 	}
