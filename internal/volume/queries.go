@@ -46,6 +46,11 @@ func (v *Volume) Frees(ctx context.Context, path string, names []string, enough 
 	return v.catalog.Frees(ctx, path, names, enough)
 }
 
+// SurveyExports describes the directories of a change of exports; see dataset.Catalog.
+func (v *Volume) SurveyExports(added, removed []string) (existing, detached []string, err error) {
+	return v.catalog.SurveyExports(added, removed)
+}
+
 // HasSnapshot reports whether a dataset at path has the named snapshot.
 func (v *Volume) HasSnapshot(path, name string) (bool, error) {
 	return v.catalog.HasSnapshot(path, name)

@@ -59,6 +59,9 @@ var (
 		right.Command, api.Once)
 	// OpExec executes an encoded dataset.Command.
 	OpExec = api.Declare[[]byte, api.None]("POST "+Prefix+"/volumes/{volume}/exec", right.Command)
+	// OpSurveyExports describes the directories that a change of exports concerns.
+	OpSurveyExports = api.Declare[ExportsChange, ExportsSurvey]("POST "+Prefix+"/volumes/{volume}/survey-exports",
+		right.Command)
 	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
 	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports",
 		right.Command)
@@ -148,6 +151,14 @@ type BlocksOptions struct {
 type ExportsChange struct {
 	Add    []string `json:"add,omitempty"`
 	Remove []string `json:"remove,omitempty"`
+}
+
+// ExportsSurvey selects paths of an ExportsChange.
+type ExportsSurvey struct {
+	// Existing lists the added paths that are directories already.
+	Existing []string `json:"existing,omitzero"`
+	// Detached lists the removed paths whose files would stay out of an enclosing export.
+	Detached []string `json:"detached,omitzero"`
 }
 
 // Paths lists paths in a volume.

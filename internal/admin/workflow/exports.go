@@ -101,12 +101,68 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		return api.Change{Revision: state.Revision}, nil
 	}
 
+	// This must be found out before the change creates the directory.
+	warnings := w.directoryWarnings(ctx, set.Volume, surveyed(&volume.Spec, set))
 	if dryRun {
 		change, err := w.dryRun(ctx, set.Base, cluster.Command{SetExport: set})
-		change.Warnings = w.exportWarnings(ctx, &volume.Spec, set)
+		change.Warnings = append(w.exportWarnings(ctx, &volume.Spec, set), warnings...)
 		return change, err
 	}
-	return w.commitExport(ctx, &volume.Spec, set)
+
+	change, err := w.commitExport(ctx, &volume.Spec, set)
+	if err == nil {
+		change.Warnings = append(change.Warnings, warnings...)
+	}
+	return change, err
+}
+
+// surveyed returns the part of a change to one export that directoryWarnings must examine.
+func surveyed(before *config.VolumeSpec, set *cluster.SetExport) (change peerapi.ExportsChange) {
+	export := set.Export
+	if export == nil {
+		if isNested(before, set.Path) {
+			change.Remove = []string{set.Path}
+		}
+		return change
+	}
+
+	usual := config.NewExport(set.Path)
+	setsAttributes := export.Owner != usual.Owner || export.Group != usual.Group || export.Mode != usual.Mode
+	if set.Add && setsAttributes && !export.IsClaim() {
+		change.Add = []string{set.Path}
+	}
+	return change
+}
+
+// isNested reports whether spec has an export above path.
+func isNested(spec *config.VolumeSpec, path string) bool {
+	return slices.ContainsFunc(spec.Exports, func(outer config.Export) bool {
+		return exportfs.IsBelow(path, outer.Path)
+	})
+}
+
+// directoryWarnings says where the state of a volume's directories defeats a change: added exports
+// are to set their directory's attributes, and removed ones are to join an enclosing export. There
+// are no warnings if the leader cannot be asked.
+func (w Volumes) directoryWarnings(ctx context.Context, name string, change peerapi.ExportsChange) []string {
+	if len(change.Add)+len(change.Remove) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	survey, _ := onLeader(ctx, w.Env, peerapi.OpSurveyExports, name, change)
+
+	var warnings []string
+	for _, path := range survey.Existing {
+		warnings = append(warnings, fmt.Sprintf("volume %s: %s exists already, so it keeps its owner and mode: "+
+			"use chown and chmod on a client", name, path))
+	}
+	for _, path := range survey.Detached {
+		warnings = append(warnings, fmt.Sprintf("volume %s: %s stays closed to the enclosing export and out of its "+
+			"snapshots, because an attempt to delete it was interrupted. "+
+			"To open it, add its export and remove it again", name, path))
+	}
+	return warnings
 }
 
 // checkExport checks a change to one export against the configuration and the volume's datasets.
@@ -272,10 +328,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	ctx = context.WithoutCancel(ctx)
 	change := api.Change{Revision: state.Revision}
 
-	nested := slices.ContainsFunc(volume.Spec.ExportPaths(), func(outer string) bool {
-		return exportfs.IsBelow(path, outer)
-	})
-	if exported && nested {
+	if exported && isNested(&volume.Spec, path) {
 		// Prepare deletes nothing, but closes the directory to the clients of the enclosing export.
 		// They could otherwise reach its files between the removal of its own export and the
 		// deletion.

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -422,6 +423,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	}
 
 	var moved []*config.VolumeSpec
+	var ofDirectories []string
 	for i := range next.Volumes {
 		spec := &next.Volumes[i]
 		before := old.Volume(spec.Name)
@@ -429,6 +431,11 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 			if err := w.checkDatasets(ctx, spec.Name, exportsChange(before, spec)); err != nil {
 				return change, err
 			}
+			merged := slices.DeleteFunc(pathsOnlyIn(before, spec), func(path string) bool {
+				return !isNested(spec, path)
+			})
+			ofDirectories = append(ofDirectories,
+				w.directoryWarnings(ctx, spec.Name, peerapi.ExportsChange{Remove: merged})...)
 		}
 
 		notServedYet := before == nil || before.Parked()
@@ -443,7 +450,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	}
 
 	warnings, err := w.checkServe(ctx, force, moved...)
-	change.Warnings = slices.Concat(warnings, next.Warnings(old), w.referralWarnings(ctx, old, next))
+	change.Warnings = slices.Concat(warnings, ofDirectories, next.Warnings(old), w.referralWarnings(ctx, old, next))
 	return change, err
 }
 

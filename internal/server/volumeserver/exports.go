@@ -11,6 +11,16 @@ import (
 	"holdfast/internal/volume"
 )
 
+// surveyExports implements peerapi.OpSurveyExports.
+func (s *Server) surveyExports(ctx context.Context, change peerapi.ExportsChange) (peerapi.ExportsSurvey, error) {
+	var survey peerapi.ExportsSurvey
+	err := s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) (err error) {
+		survey.Existing, survey.Detached, err = v.SurveyExports(change.Add, change.Remove)
+		return err
+	})
+	return survey, err
+}
+
 // checkExports calls Volume.CheckDatasets for the exports that a change would result in.
 func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange) (api.None, error) {
 	return api.None{}, s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {

@@ -28,6 +28,7 @@ func Routes(router *leader.Router) []apiserver.Route {
 		leader.Handle(router, api.OpRetire, (*Server).retireHandles),
 
 		leader.Handle(router, peerapi.OpCheckExports, (*Server).checkExports),
+		leader.Handle(router, peerapi.OpSurveyExports, (*Server).surveyExports),
 		leader.Handle(router, peerapi.OpMissingPaths, (*Server).missingPaths),
 		leader.Handle(router, peerapi.OpAwaitExport, (*Server).awaitExport),
 		leader.Handle(router, peerapi.OpAwaitSettings, (*Server).awaitSettings),

@@ -194,6 +194,25 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 	})
 }
 
+// SurveyExports returns those of the added paths that are directories already, and those of the
+// removed ones whose datasets are detached.
+func (cat *Catalog) SurveyExports(added, removed []string) (existing, detached []string, err error) {
+	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+		for _, path := range added {
+			if dir, refusal := dm.resolvePath(path); refusal == nil && dir.Type == schema.TypeDir {
+				existing = append(existing, path)
+			}
+		}
+		for _, path := range removed {
+			if dataset, refusal := tx.Datasets.At(path); refusal == nil && dataset.Detached {
+				detached = append(detached, path)
+			}
+		}
+		return nil
+	})
+	return existing, detached, err
+}
+
 // HasSnapshot reports whether a dataset at path has the named snapshot.
 func (cat *Catalog) HasSnapshot(path, name string) (found bool, err error) {
 	err = cat.base.Inspect(func(tx *txn.Tx) error {
