@@ -64,6 +64,9 @@ func (f fileRoutes) addRemoval(ctx context.Context, volume string, found *api.Fi
 	if len(found.Versions) > 0 {
 		existed = found.Versions[0].Time
 	}
+	if existed.After(time.Now()) {
+		existed = time.Time{} // a clock was wrong, so the file may have been removed at any time
+	}
 
 	removal, complete, err := auditlog.FindRemoval(ctx, f.node, volume, api.UnquotePath(found.Path), existed)
 	found.Removal = removal

@@ -371,3 +371,28 @@ func TestFileVersionsWithEqualTimes(t *testing.T) {
 		}
 	})
 }
+
+// TestFileVersionsWithWrongClock has a snapshot whose time is out of order.
+func TestFileVersionsWithWrongClock(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, offsets := range [][]time.Duration{{20 * day, -day}, {-day, -20 * day}} {
+		synctest.Test(t, func(t *testing.T) {
+			vol := newTestVolume(t, "/a")
+			for i, name := range []string{"monday", "tuesday"} {
+				vol.fill("/"+name, 1, 10+i)
+				vol.plant("/a/d", snapdiff.FileAttr{Type: schema.TypeDir})
+				vol.do(dataset.Command{Graft: &dataset.Graft{Path: "/" + name, Name: "f0", To: "/a/d/f"}})
+				spec := schema.SnapshotSpec{Name: name, ID: name, Time: time.Now().Add(offsets[i]).UnixNano()}
+				create := &dataset.CreateSnapshot{Paths: []string{"/a"}, SnapshotSpec: spec}
+				vol.do(dataset.Command{CreateSnapshot: create})
+				vol.destroy("/a/d")
+			}
+
+			jobs, _ := vol.lead()
+			found, err := filesOf(jobs).FileVersions(t.Context(), api.FileVersionOptions{Path: "/a/d/f"})
+			if err != nil || len(found.Versions) != 2 || found.Versions[0].Snapshot != "tuesday" {
+				t.Errorf("clocks off by %v: got %+v, %v; want two versions, and tuesday's first", offsets, found, err)
+			}
+		})
+	}
+}

@@ -42,6 +42,17 @@ type versionID [sha256.Size]byte
 type sighting struct {
 	api.FileVersion
 	id versionID
+	// latest is the latest time at which the snapshot or backup can have been taken: its own time,
+	// or that of a later one of its kind if a clock was wrong.
+	latest time.Time
+}
+
+// earlier returns the earlier of two times.
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // idOf combines the attributes that users set with a proof of the content.
@@ -65,7 +76,8 @@ func (h *history) learn(view *browse.View, file *browse.File) {
 	}
 }
 
-func (h *history) add(source api.FileSource, taken time.Time, attr *snapdiff.FileAttr) {
+// add records a sighting. Those of the snapshots, and of each job, must be added newest first.
+func (h *history) add(source api.FileSource, taken, latest time.Time, attr *snapdiff.FileAttr) {
 	id := ctimeID(attr)
 	if attr.Type == schema.TypeDir {
 		// A directory's attributes do not show what has changed below it.
@@ -75,7 +87,7 @@ func (h *history) add(source api.FileSource, taken time.Time, attr *snapdiff.Fil
 	}
 
 	entry := describeFile(h.at.path, attr)
-	h.sightings = append(h.sightings, sighting{id: id, FileVersion: api.FileVersion{
+	h.sightings = append(h.sightings, sighting{id: id, latest: latest, FileVersion: api.FileVersion{
 		FileSource: source,
 		Time:       taken.UTC(),
 		Kind:       entry.Kind,
@@ -85,9 +97,15 @@ func (h *history) add(source api.FileSource, taken time.Time, attr *snapdiff.Fil
 	}})
 }
 
+// sort puts the newest sighting first. The times only interleave the snapshots and the jobs, each
+// of which keeps its own order.
+func (h *history) sort() {
+	slices.SortStableFunc(h.sightings, func(a, b sighting) int { return b.latest.Compare(a.latest) })
+}
+
 // versions returns the newest sighting of each version, newest first.
 func (h *history) versions() []api.FileVersion {
-	slices.SortStableFunc(h.sightings, func(a, b sighting) int { return b.Time.Compare(a.Time) })
+	h.sort()
 
 	versions := []api.FileVersion{}
 	listed := map[versionID]bool{}
@@ -101,8 +119,9 @@ func (h *history) versions() []api.FileVersion {
 }
 
 // newestOther returns the newest version that differs from the current file, or nil.
-func (h *history) newestOther() *api.FileVersion {
-	return lists.Find(h.versions(), func(version *api.FileVersion) bool { return !version.Same })
+func (h *history) newestOther() *sighting {
+	h.sort()
+	return lists.Find(h.sightings, func(seen *sighting) bool { return !seen.Same })
 }
 
 // searchSnapshots returns the history of a path in the volume.
@@ -115,9 +134,17 @@ func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history,
 			found.currentID = found.contentIDs[ctimeID(&file.Attr)]
 		}
 
+		latest := map[uint64]time.Time{} // by the snapshot's index
+		bound := time.Now()
+		for _, snapshot := range slices.Backward(view.Snapshots) {
+			bound = earlier(bound, time.Unix(0, snapshot.Time))
+			latest[snapshot.Index] = bound
+		}
+
 		for _, file := range view.History(at.path) {
 			found.learn(view, file)
-			found.add(api.FileSource{Snapshot: file.In.Name}, time.Unix(0, file.In.Time), &file.Attr)
+			source := api.FileSource{Snapshot: file.In.Name}
+			found.add(source, time.Unix(0, file.In.Time), latest[file.In.Index], &file.Attr)
 		}
 		return nil
 	})
@@ -134,12 +161,17 @@ func (js fileJobs) searchBackups(ctx context.Context, past *history, job string,
 	err := js.readJob(ctx, job, func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
 		backups, failure := repo.Backups(ctx)
 		slices.Reverse(backups)
+		bound := time.Now()
 		repo.ReadEach(ctx, backups, func(reader *repository.Reader, err error) (more bool) {
-			if !wanted(reader.Time) {
+			latest := earlier(bound, reader.Time)
+			if !reader.AsIs { // a backup of an out-of-date copy can be older than the one before it
+				bound = latest
+			}
+			if !wanted(bound) {
 				return false
 			}
 			if err == nil {
-				err = past.addBackup(ctx, job, reader)
+				err = past.addBackup(ctx, job, reader, latest)
 			}
 			if err == nil {
 				return true
@@ -159,13 +191,13 @@ func (js fileJobs) searchBackups(ctx context.Context, past *history, job string,
 	}
 }
 
-func (h *history) addBackup(ctx context.Context, job string, reader *repository.Reader) error {
+func (h *history) addBackup(ctx context.Context, job string, reader *repository.Reader, latest time.Time) error {
 	trail, err := reader.Trail(ctx, h.at.dataset, h.at.names)
 	if err != nil {
 		return err
 	}
 	if attr := h.at.end(trail); attr != nil {
-		h.add(api.FileSource{Job: job, Backup: reader.Name}, reader.Time, attr)
+		h.add(api.FileSource{Job: job, Backup: reader.Name}, reader.Time, latest, attr)
 	}
 	return context.Cause(ctx)
 }
@@ -211,7 +243,7 @@ func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob stri
 
 	mayBeNewer := func(taken time.Time) bool {
 		best := past.newestOther()
-		return best == nil || taken.After(best.Time)
+		return best == nil || taken.After(best.latest)
 	}
 	for _, job := range js.Spec().Backups {
 		if onlyJob == "" || job.Name == onlyJob {
