@@ -2,6 +2,7 @@ package join
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -65,7 +66,9 @@ func CheckOriginal(
 			dialer := &link.Dialer{Creds: creds}
 			conn, err := dialer.Dial(ctx, peer, id.Node, link.ProtoAPI)
 			if err != nil {
-				return false
+				// A copy from before a rotation cannot verify its original. Believing the claim
+				// grants nothing, because it only keeps this machine from starting.
+				return errors.Is(err, identity.ErrSuperseded)
 			}
 			conn.Close()
 			return true

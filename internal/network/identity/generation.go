@@ -27,6 +27,8 @@ import (
 var (
 	ErrOldKeys = errors.New("the node has keys that the cluster has replaced")
 	ErrNewKeys = errors.New("the cluster has replaced its keys, and no longer accepts this certificate")
+	// ErrSuperseded is the ErrNewKeys for a peer that is the same node as this one.
+	ErrSuperseded = fmt.Errorf("%w", ErrNewKeys)
 )
 
 // offerAsNode tells a server that the client has no use for the former certificate.
@@ -123,7 +125,11 @@ func (s *credentials) judgeOf(peer Peer) (*credentials, error) {
 	case s.next != nil && peer.Generation == s.next.self.Generation:
 		return s.next, nil
 	case peer.Generation > s.self.Generation && s.self.Kind == KindNode:
-		return nil, fmt.Errorf("%w: run `holdfast node readmit %s` on another node", ErrNewKeys, s.self.Name)
+		why := ErrNewKeys
+		if peer.Kind == KindNode && peer.Node == s.self.Node {
+			why = ErrSuperseded
+		}
+		return nil, fmt.Errorf("%w: run `holdfast node readmit %s` on another node", why, s.self.Name)
 	case peer.Generation > s.self.Generation:
 		return nil, fmt.Errorf("%w: get a new one with `holdfast cert create` on a node", ErrNewKeys)
 	case peer.Generation < s.self.Generation && peer.Kind == KindNode:

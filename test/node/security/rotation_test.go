@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -21,6 +22,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/wire/nfsclient"
@@ -376,6 +378,32 @@ func TestRotationFencesNoPartner(t *testing.T) {
 			if len(requests) > 0 {
 				t.Errorf("node %s has fenced its partner", node.Name)
 			}
+		}
+	})
+}
+
+// TestImageFromBeforeRotation starts a copy of a running node's data directory at a new address.
+func TestImageFromBeforeRotation(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode})
+		original := c.Nodes[0]
+		image := t.TempDir()
+		c.Must(os.CopyFS(identity.Dir(image), os.DirFS(identity.Dir(original.Dir))))
+		c.Rotate(api.RotateRequest{})
+		c.Rotate(api.RotateRequest{Finish: true})
+
+		id, err := identity.Load(identity.Dir(image))
+		c.Must(err)
+		creds, err := id.Credentials()
+		c.Must(err)
+		c.Must(os.MkdirAll(join.Dir(image), 0o700))
+		home := []byte(`{"peer": "` + original.Peer + `"}`)
+		c.Must(os.WriteFile(filepath.Join(join.Dir(image), "home.json"), home, 0o600))
+		id.PeerAddress = c.Network + ".99:7420"
+
+		err = join.CheckOriginal(c.Context(), image, id, creds, true /* alone */)
+		if err == nil || !strings.Contains(err.Error(), "is already running") {
+			t.Errorf("got %v, want the copy refused", err)
 		}
 	})
 }
