@@ -69,7 +69,8 @@ const (
 	FaultLeftover FaultKind = "leftover-files"
 	// FaultNoSpace means that there is too little space for a replica.
 	FaultNoSpace FaultKind = "no-space"
-	// FaultDiskFull means that writes to the directory in Detail are waiting for space.
+	// FaultDiskFull means that writes to the directory in Detail are waiting for space. Setting
+	// names the disk, unless it is the data directory.
 	FaultDiskFull FaultKind = "disk-full"
 	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
 	FaultDiskHangs FaultKind = "disk-hangs"

@@ -99,7 +99,11 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 func (n *Node) diskFaults() []api.Fault {
 	for _, disk := range n.disks.devices() {
 		if disk.space.RecentlyRefusedWrite() {
-			return []api.Fault{n.fault(api.FaultDiskFull, disk.dir.Path)}
+			fault := n.fault(api.FaultDiskFull, disk.dir.Path)
+			if disk != n.disks.data {
+				fault.Setting = disk.name
+			}
+			return []api.Fault{fault}
 		}
 	}
 

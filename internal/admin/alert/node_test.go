@@ -85,12 +85,15 @@ func TestFullDisksPreventElection(t *testing.T) {
 		fullNodes  int // of four voters
 		volumeFull bool
 		silent     []string
+		disk       string // the full one
 		explained  bool
 	}{
-		{"a majority has space", 1, false, nil, false},
-		{"no majority has space", 2, false, nil, true},
-		{"a volume is full too", 2, true, nil, true},
-		{"too few nodes are up anyway", 2, false, []string{"c", "w"}, false},
+		{"a majority has space", 1, false, nil, "", false},
+		{"no majority has space", 2, false, nil, "", true},
+		{"a volume is full too", 2, true, nil, "", true},
+		{"too few nodes are up anyway", 2, false, []string{"c", "w"}, "", false},
+		{"one node is silent and one is full", 1, false, []string{"c"}, "", true},
+		{"the log is on another disk", 2, false, nil, "big", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := healthy()
@@ -98,6 +101,7 @@ func TestFullDisksPreventElection(t *testing.T) {
 			s.Quorum.Leaderless = time.Minute
 			for i := range tt.fullNodes {
 				s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultDiskFull, Node: s.Nodes[i].Name, Detail: "/srv"}}
+				s.Nodes[i].Faults[0].Setting = tt.disk
 			}
 			if tt.volumeFull {
 				s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "a"}

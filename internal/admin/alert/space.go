@@ -467,26 +467,39 @@ func (s *view) fullMemberAlertIndex(volume *api.VolumeStatus) int {
 	return last
 }
 
-// fullVoterAlertIndex returns the index of an alert about a full disk if such disks alone keep the
-// cluster from electing a leader, or -1. A node cannot vote unless it can write its vote to disk.
+// fullVoterAlertIndex returns the index of an alert about a full disk if such disks keep the voters
+// that respond from electing a leader, or -1. A node cannot vote unless it can write its vote to
+// disk.
 func (s *view) fullVoterAlertIndex() int {
 	voters, silent := s.voters()
-	if len(silent) > 0 {
+	if len(voters)-len(silent) < s.Quorum.Majority {
 		return -1
 	}
 
 	last := -1
-	withSpace := 0
+	ableToVote := 0
 	for _, node := range voters {
 		index := s.fullNodeAlertIndex(node, "" /* volumeName */)
-		if index < 0 {
-			withSpace++
+		switch {
+		case slices.Contains(silent, node):
+		case index < 0 || s.onlyOtherDiskIsFull(node):
+			ableToVote++
+		default:
+			last = max(last, index)
 		}
-		last = max(last, index)
 	}
 
-	if withSpace >= s.Quorum.Majority {
+	if ableToVote >= s.Quorum.Majority {
 		return -1
 	}
 	return last
+}
+
+// onlyOtherDiskIsFull reports whether a node's full disk is not its data directory, which has the
+// cluster's log. If several are full, a node reports the data directory.
+func (s *view) onlyOtherDiskIsFull(name string) bool {
+	node := s.NodeNamed(name)
+	return node != nil && slices.ContainsFunc(node.Faults, func(fault api.Fault) bool {
+		return fault.Kind == api.FaultDiskFull && fault.Setting != ""
+	})
 }
