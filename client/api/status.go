@@ -146,6 +146,9 @@ type VoterStatus struct {
 	// Behind is how long the voter has lacked a change to the cluster's settings or records. Only
 	// the leader knows it.
 	Behind time.Duration `json:"behind_ns,omitzero"`
+	// Recovering is set while the voter may lack changes that it once had, as after its files were
+	// lost. Only the leader knows it.
+	Recovering bool `json:"recovering,omitzero"`
 }
 
 // NodeStatus is one member of the cluster.

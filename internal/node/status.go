@@ -392,6 +392,7 @@ func (n *Node) quorumStatus(state *cluster.State, raft *core.Status) api.Quorum 
 		}
 		if raft.Role == core.RoleLeader && at >= 0 {
 			voter.Behind = n.cluster.Behind(raft, &raft.Peers[at])
+			voter.Recovering = raft.Peers[at].Recovering
 		}
 		return voter
 	}

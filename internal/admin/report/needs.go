@@ -135,6 +135,9 @@ func PinnedGroups(status *api.Status, node string) []string {
 	return pinned
 }
 
+// canVote reports whether a voter of the cluster's Raft group would help to elect a leader.
+func canVote(voter *api.VoterStatus) bool { return responds(voter.State) && !voter.Recovering }
+
 // groupsLosingQuorum lists the failover groups, on any node, that would stop because the cluster
 // would lose its majority. It assumes that the given node is down, as is every node for which away
 // returns true.
@@ -145,7 +148,7 @@ func groupsLosingQuorum(status *api.Status, node string, away func(node string) 
 		switch {
 		case voter.Node == node:
 			isVoter = true
-		case responds(voter.State) && !away(voter.Node) && !unconfirmed(status, voter.Node):
+		case canVote(&voter) && !away(voter.Node) && !unconfirmed(status, voter.Node):
 			present++
 		}
 	}

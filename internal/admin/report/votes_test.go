@@ -71,3 +71,17 @@ func TestMergeVotes(t *testing.T) {
 		})
 	}
 }
+
+func TestEmptiedVoterDoesNotCount(t *testing.T) {
+	for recovering, want := range map[bool]int{false: 0, true: 1} {
+		status := &api.Status{Groups: []api.GroupStatus{{Name: "g", State: api.GroupRunning, Node: "b"}}}
+		status.Quorum = api.Quorum{Majority: 2, Voters: []api.VoterStatus{
+			{Node: "a", State: api.NodeSelf},
+			{Node: "b", State: api.NodeAnswers},
+			{Node: "c", State: api.NodeAnswers, Recovering: recovering},
+		}}
+		if got := groupsLosingQuorum(status, "a", func(string) bool { return false }); len(got) != want {
+			t.Errorf("c is recovering: %t; stopping a would stop %q, want %d groups", recovering, got, want)
+		}
+	}
+}

@@ -207,7 +207,7 @@ func either(names []string) string {
 func (l loss) groupOutcome(group *api.GroupStatus) api.Outcome {
 	votes := 0
 	for _, voter := range l.Quorum.Voters {
-		if responds(voter.State) && !l.isLost(voter.Node) {
+		if canVote(&voter) && !l.isLost(voter.Node) {
 			votes++
 		}
 	}
