@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/memory"
 )
 
 // This file decides which resource limits a node. Every machine under full load has such a limit,
@@ -352,4 +353,28 @@ func severeShortage(resource api.Resource, condition string) findFunc {
 			})
 		}
 	})
+}
+
+// memoryShort reports nodes that lack memory now, or would under load.
+func memoryShort(status *view, found func(finding)) {
+	const condition = "is short of memory"
+	severeShortage(api.ResourceMemory, condition)(status, found)
+
+	eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
+		usage := node.Resources
+		if usage == nil || usage.Memory.LimitBytes == 0 {
+			return
+		}
+		reported := usage.Scarce == api.ResourceMemory && isSevere(usage)
+		volumes := count(status.Volumes, func(v *api.VolumeStatus) bool {
+			return slices.Contains(v.Members, node.Name)
+		})
+		if err := memory.Check(usage.Memory.LimitBytes, isWitness(node), volumes); err != nil && !reported {
+			found(finding{
+				Text:   "node " + node.Name + " " + condition,
+				Remedy: checkLoad("Give node "+node.Name+" more memory, and restart it", node.Name),
+				Detail: "It may be killed under load, because " + err.Error(),
+			})
+		}
+	})(status, found)
 }

@@ -149,3 +149,16 @@ func TestLongestWaitText(t *testing.T) {
 		}
 	}
 }
+
+func TestMemoryBelowMinimum(t *testing.T) {
+	s := healthy()
+	for i := range s.Nodes {
+		s.Nodes[i].Resources = &api.ResourceStatus{Memory: api.MemoryUsage{LimitBytes: 1 << 30}}
+	}
+	s.NodeNamed("b").Resources.Memory.LimitBytes = 96 << 20
+	s.NodeNamed("w").Resources.Memory.LimitBytes = 96 << 20 // enough for a witness
+
+	if got := texts(s, "memory-short"); len(got) != 1 || !strings.Contains(got[0], "node b") {
+		t.Errorf("got the alerts %q, want one about node b", got)
+	}
+}

@@ -316,10 +316,10 @@ var rules = []Rule{
 	},
 	{
 		Code: "memory-short", Severity: api.SeverityAttention,
-		find:    severeShortage(api.ResourceMemory, "is short of memory"),
+		find:    memoryShort,
 		Message: "node X is short of memory",
 		Meaning: "less than 5 % and less than 256 MiB of its memory are left, so the kernel may kill it. " +
-			"Alternatively, it stalls while the kernel reclaims memory",
+			"Alternatively, it stalls while the kernel reclaims memory, or has less than the minimum for its volumes",
 		Action: "raise its memory limit, add memory, or stop other programs on its machine",
 	},
 	{
