@@ -154,8 +154,10 @@ func holdsUnserved(status *view, node string) bool {
 var nodeBehind = eachNode(func(status *view, node *api.NodeStatus, found func(finding)) {
 	behind := status.Quorum.Behind(node.Name)
 	// A node that is behind rejects the nodes that have joined since, so it may not respond to this
-	// one.
-	if running := node.Responds() || node.Connected; behind == 0 || !running {
+	// one. If the leader hears nothing from it either, its process hangs, which nodeSilent reports.
+	_, unheard := status.voters()
+	running := node.Responds() || (node.Connected && !slices.Contains(unheard, node.Name))
+	if behind == 0 || !running {
 		return
 	}
 

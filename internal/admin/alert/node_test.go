@@ -122,3 +122,16 @@ func TestFullDisksPreventElection(t *testing.T) {
 		})
 	}
 }
+
+func TestStoppedProcessIsNotBehind(t *testing.T) {
+	for heard, want := range map[api.NodeState]int{api.NodeSilent: 0, api.NodeAnswers: 1} {
+		s := healthy()
+		s.Nodes[2].State = api.NodeSilent
+		s.Nodes[2].Connected = true
+		s.Quorum.Voters[2].State = heard
+		s.Quorum.Voters[2].Behind = time.Minute
+		if got := texts(s, "node-behind"); len(got) != want {
+			t.Errorf("the leader sees the node as %s: got the alerts %q, want %d", heard, got, want)
+		}
+	}
+}
