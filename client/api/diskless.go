@@ -19,7 +19,8 @@ func (n *NodeStatus) DiskRemedy(volume, diskName string) string {
 			diskName, n.Name, volume)
 	case disk != nil && disk.Fast != nil && disk.Fast.Failed:
 		return fmt.Sprintf("the fast part %s of node %s may have the latest data of volume %s: "+
-			"if it is only not mounted, mount it and restart the node", disk.Fast.Path, n.Name, volume)
+			"if it is only not mounted, mount it and run `holdfast node disk add %[1]s` there",
+			disk.Fast.Path, n.Name, volume)
 	case lacksDisk && running && n.Role != RoleWitness:
 		return fmt.Sprintf("node %s is up, but lacks disk %s, which may have the latest data of "+
 			"volume %s: run `holdfast node disk add %[2]s DIR` there",

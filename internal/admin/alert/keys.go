@@ -26,9 +26,12 @@ func oldKeys(status *view, found func(finding)) {
 
 	for _, name := range status.nodesIn(api.NodeOldKeys) {
 		found(finding{
-			Node:   name,
-			Text:   "node " + name + missed,
-			Remedy: run("Run ", holdfast("node", "readmit", name)).when(api.IfTrusted),
+			Node: name,
+			Text: "node " + name + missed,
+			Remedy: join(
+				run("Run ", holdfast("node", "readmit", name)).when(api.IfTrusted),
+				prose(", and the command that it prints on that node"),
+			),
 			Detail: caution,
 		})
 	}
