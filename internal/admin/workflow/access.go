@@ -342,7 +342,11 @@ func (a Access) Revoke(ctx context.Context, serial string, options api.RevokeOpt
 		return result, nil
 	}
 
-	revoke := &cluster.Revocation{Serial: result.Serial, Why: cmp.Or(options.Why, "serial number "+result.Serial)}
+	why := cmp.Or(options.Why, "serial number "+result.Serial)
+	if cert := state.Certificate(result.Serial); cert != nil {
+		why += " (" + cert.Name + ")"
+	}
+	revoke := &cluster.Revocation{Serial: result.Serial, Why: why}
 	applied, err := a.execute(ctx, cluster.Command{Revoke: revoke})
 	result.Also = applied.AlsoRevoked
 	return result, err

@@ -2,10 +2,12 @@ package workflow
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster"
 )
 
 // tokenIssuer creates empty join tokens.
@@ -25,5 +27,22 @@ func TestReplacingRestartingNode(t *testing.T) {
 		if err != nil || len(result.Warnings) != wantWarnings {
 			t.Errorf("after %v: got %q, %v; want %d warnings", absent, result.Warnings, err, wantWarnings)
 		}
+	}
+}
+
+// leaderless records commands, but cannot apply them.
+type leaderless struct{ fakeCluster }
+
+func (l *leaderless) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
+	l.done = append(l.done, cmd)
+	return cluster.Result{}, errors.New("no leader")
+}
+
+func TestRevocationNamesCertificate(t *testing.T) {
+	fake := new(leaderless)
+	fake.state.Certificates = []cluster.Certificate{{Serial: "ab", Name: "alice"}}
+	_, _ = Access{Env: Env{Cluster: fake}}.Revoke(t.Context(), "ab", api.RevokeOptions{})
+	if got, want := fake.done[0].Revoke.Why, "serial number ab (alice)"; got != want {
+		t.Errorf("got the reason %q, want %q", got, want)
 	}
 }
