@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -109,10 +110,13 @@ func (o *options) statusToList(ctx context.Context, c *client.Client) (api.Statu
 	return status, err
 }
 
+// mayBeOld starts the warnings, also the node's, that an answer may lack the latest changes.
+const mayBeOld = "this may be out of date, because "
+
 // warnIfOld warns if the node that has reported a status may lack the current settings.
 func (o *options) warnIfOld(status *api.Status) {
 	if status.Quorum.Leaderless > 0 || status.Quorum.Behind(status.Node) > 0 {
-		o.warn([]string{"this may be out of date, because node " + status.Node +
+		o.warn([]string{mayBeOld + "node " + status.Node +
 			" may lack the cluster's current settings; see `holdfast status`"})
 	}
 }
@@ -154,8 +158,13 @@ func (o *options) change(
 
 func (o *options) warn(warnings []string) {
 	for _, text := range warnings {
-		// A warning may come both in the header and in the body of a response.
-		if _, repeated := o.warned.LoadOrStore(text, true); !repeated {
+		// A warning may come both in the header and in the body of a response. One reason why the
+		// output may be old is enough.
+		key := text
+		if strings.HasPrefix(text, mayBeOld) {
+			key = mayBeOld
+		}
+		if _, repeated := o.warned.LoadOrStore(key, true); !repeated {
 			fmt.Fprintln(o.errOut, "warning:", text)
 		}
 	}
