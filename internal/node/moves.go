@@ -419,9 +419,7 @@ func (m *replicaMove) planFiles() (movingFiles, error) {
 		return relocate.New(dir, nil /* replica */, m.target.dir), nil
 	case m.whole:
 		files := relocate.New(dir, m.server, m.target.dir)
-		if othersCanServe := len(m.server.Raft().Status().Voters) > 2; !othersCanServe {
-			files.Timeout = relocate.ClientsTimeout
-		}
+		files.ClientsWait = len(m.server.Raft().Status().Voters) <= 2
 		return files, nil
 	}
 

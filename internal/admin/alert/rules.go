@@ -648,7 +648,7 @@ var rules = []Rule{
 		Meaning: "the client's Kerberos ticket or TLS certificate is no longer accepted, or no export admits it. " +
 			"It can neither renew nor release its locks. The alert ends a minute after the last refusal",
 		Action: "do what `holdfast explain` says about the cause. If the client is meant to stay out, " +
-			"run `holdfast clients release`",
+			"run `holdfast clients release VOLUME CLIENT`",
 	},
 	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, DetectedByLeader: true,

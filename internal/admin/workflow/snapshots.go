@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -453,6 +454,9 @@ func (w Volumes) exportClone(
 		set.Base = state.Revision
 
 		if _, err := onLeader(ctx, w.Env, api.OpDatasets, set.Volume, api.DatasetOptions{Path: set.Path}); err != nil {
+			return api.Change{}, err
+		}
+		if err := w.checkDatasets(ctx, set.Volume, peerapi.ExportsChange{Add: []string{set.Path}}); err != nil {
 			return api.Change{}, err
 		}
 		return w.commitExport(ctx, before, set)

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -134,14 +135,19 @@ func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history,
 			found.currentID = found.contentIDs[ctimeID(&file.Attr)]
 		}
 
+		// Other snapshots do not count, or one from a clock that was behind would age all versions.
+		files := view.History(at.path)
 		latest := map[uint64]time.Time{} // by the snapshot's index
+		for _, file := range files {
+			latest[file.In.Index] = time.Unix(0, file.In.Time)
+		}
 		bound := time.Now()
-		for _, snapshot := range slices.Backward(view.Snapshots) {
-			bound = earlier(bound, time.Unix(0, snapshot.Time))
-			latest[snapshot.Index] = bound
+		for _, index := range slices.Backward(slices.Sorted(maps.Keys(latest))) {
+			bound = earlier(bound, latest[index])
+			latest[index] = bound
 		}
 
-		for _, file := range view.History(at.path) {
+		for _, file := range files {
 			found.learn(view, file)
 			source := api.FileSource{Snapshot: file.In.Name}
 			found.add(source, time.Unix(0, file.In.Time), latest[file.In.Index], &file.Attr)

@@ -225,7 +225,7 @@ func (m *manualBackups) takeOver(
 	})
 
 	// The volume may have fit only because its clones shared their data.
-	if size := uint64(successor.Spec.Size); size != 0 && successor.Bytes() > size {
+	if size := uint64(successor.Spec.Size); err == nil && size != 0 && successor.Bytes() > size {
 		result.Warnings = append(result.Warnings, fmt.Sprintf("the restored files take %s, which is more than the "+
 			"volume's size, so clients cannot add data until you run `holdfast volume set %s --size SIZE`",
 			humanize.IBytes(successor.Bytes()), name))

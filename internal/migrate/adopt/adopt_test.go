@@ -252,20 +252,19 @@ func TestRecoveredVolumeIsRecognized(t *testing.T) {
 	must(t, err)
 
 	recovered := &cluster.Volume{ID: env.Handle + 1, Handle: env.Handle, Spec: config.VolumeSpec{Name: env.Volume}}
-	if attempt.created(recovered) {
+	if created, err := attempt.created(recovered); created || err != nil {
 		t.Error("a volume counts as created although the replica is still on offer")
 	}
 	must(t, attempt.Withdraw())
-	if attempt.created(recovered) {
+	if created, err := attempt.created(recovered); created || err != nil {
 		t.Error("a volume counts as created although the replica was withdrawn")
 	}
 
 	must(t, attempt.Offer(), os.Rename(attempt.restored(), filepath.Join(env.Data, "picked up")))
-	if !attempt.created(recovered) {
-		t.Error("the recovered volume does not count as created, want it to")
-	}
+	_, err = attempt.created(recovered)
+	refused(t, err, "replicated or recovered")
 	recovered.Handle++
-	if attempt.created(recovered) {
+	if created, err := attempt.created(recovered); created || err != nil {
 		t.Error("a later volume of the same name counts as created")
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -196,19 +195,27 @@ func (a *Adoption) volumeExists(ctx context.Context, attempt *Attempt) (bool, er
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(state.Volumes, func(vol cluster.Volume) bool { return attempt.created(&vol) }), nil
+	for i := range state.Volumes {
+		if created, err := attempt.created(&state.Volumes[i]); created || err != nil {
+			return created, err
+		}
+	}
+	return false, nil
 }
 
-// created reports whether a volume comes from this attempt.
-func (a *Attempt) created(vol *cluster.Volume) bool {
-	if vol.Restored == a.ID {
-		return true
-	}
+// created reports whether a volume comes from this attempt. It fails if that is only likely, since
+// both finishing and undoing the attempt could then destroy files.
+func (a *Attempt) created(vol *cluster.Volume) (_ bool, err error) {
+	defer a.site.explain(&err)
 
-	// Replicating or recovering the volume has erased the ID. The name and the handle are no proof,
-	// because another volume gets both if it is created in place of a refused one. But a node takes
-	// the replica only for the volume that has its ID.
-	return vol.Spec.Name == a.Volume && vol.Handle == a.Handle && a.wasPickedUp()
+	// Replicating or recovering the volume erases the ID. The name and the handle are no proof,
+	// because another volume gets both if it is created in place of a refused one.
+	likely := vol.Spec.Name == a.Volume && vol.Handle == a.Handle && a.wasPickedUp()
+	if vol.Restored != a.ID && likely {
+		return false, fmt.Errorf("volume %s seems to come from an unfinished adoption, but was replicated or "+
+			"recovered since. If it has the adopted files, remove their old names with `rm -r %s`", a.Volume, a.dir())
+	}
+	return vol.Restored == a.ID, nil
 }
 
 // wasPickedUp reports whether the node is known to have taken the replica.

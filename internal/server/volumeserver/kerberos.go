@@ -156,7 +156,7 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	}
 
 	if refusesMachine {
-		k.access.credentials.noteRefusal(client.Addr(), "Kerberos has failed; "+remedy, false /* routine */)
+		k.access.credentials.noteRefusal(client.Addr(), "Kerberos has failed; "+remedy, true /* routine */)
 	}
 	if k.access.refusals.claimLogLine(refusal{addr: client.Addr(), reason: remedy}, time.Now()) {
 		k.log.Info("a Kerberos request was refused: "+remedy, "client", client, "err", err)

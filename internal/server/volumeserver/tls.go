@@ -79,8 +79,11 @@ func (t *transportSecurity) configure(settings *cluster.Settings) {
 		t.problems.SetResult(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 
-	issuer := t.issuerLocked()
-	reissued := t.issuer != "" && t.issuer != issuer
+	var issuer string
+	if vol.Spec.MentionsTLS() {
+		issuer = t.issuerLocked()
+	}
+	reissued := t.issuer != "" && issuer != "" && t.issuer != issuer
 	t.issuer = issuer
 
 	recheck := rotated || t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
@@ -152,7 +155,7 @@ func (t *transportSecurity) closeUntrusted() {
 			client := conn.RemoteAddr().Addr()
 			t.access.credentials.withdraw(client, remedyCertificate)
 			t.access.credentials.noteRefusal(client, "its TLS certificate is no longer accepted: "+
-				"give it a new one (`holdfast cert create NAME --nfs`)", false /* routine */)
+				"give it a new one (`holdfast cert create NAME --nfs`)", true /* routine */)
 			conn.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
 		}
 	}

@@ -45,33 +45,34 @@ type Replica interface {
 
 // Copy is one attempt to copy a replica. The replica must not be reopened before Commit.
 type Copy struct {
-	// Timeout is how long Commit waits for a target that makes no progress.
-	Timeout time.Duration
+	// ClientsWait means that clients wait for the closed replica, so Commit gives up sooner.
+	ClientsWait bool
 
 	// committing covers the work of Commit, which may outlast the call.
 	committing sync.WaitGroup
-	source     string
-	replica    Replica // nil if it is closed
-	target     *datadir.Dir
-	files      *staging.Area
+	// abandoned means that Commit has given up, and named that its work has named the copy anyway.
+	abandoned bool
+	named     bool
+
+	source  string
+	replica Replica // nil if it is closed
+	target  *datadir.Dir
+	files   *staging.Area
 
 	objects     *diskstore.Duplicate // nil unless open
 	objectBytes int64                // copied so far
 	passEnded   bool
 }
 
-// The values of Copy.Timeout. Giving up wastes all that was copied, so it is done early only if
-// clients are waiting for the closed replica.
-const (
-	DefaultTimeout = 30 * time.Second
-	ClientsTimeout = 2 * time.Second
-)
+// defaultTimeout is how long Commit waits for a target that makes no progress. Giving up wastes all
+// that was copied.
+const defaultTimeout = 30 * time.Second
 
 // New plans to copy the replica in source to target. replica is nil if it is not open.
 func New(source string, replica Replica, target *datadir.Dir) *Copy {
 	name := filepath.Base(source) + "." + clock.ID() + datadir.Unfinished
 	files := &staging.Area{Source: source, Dir: target.Join(datadir.Restored, name), Roots: []string{"."}, Omits: omits}
-	return &Copy{Timeout: DefaultTimeout, source: source, replica: replica, target: target, files: files}
+	return &Copy{source: source, replica: replica, target: target, files: files}
 }
 
 // omits reports whether a path within the replica's directory is not copied as a whole file.
@@ -134,12 +135,16 @@ func (c *Copy) copyObjects(pace staging.Pacer) (err error) {
 // but a copy that must not be used may still get that name until Close returns.
 func (c *Copy) Commit() error {
 	objects := c.objects
-	return c.unlessHung(c.commit, func() uint64 { return objects.Progress() + c.files.Progress() })
+	timeout := defaultTimeout
+	if c.ClientsWait {
+		timeout = objects.Timeout()
+	}
+	return c.unlessHung(c.commit, timeout, func() uint64 { return objects.Progress() + c.files.Progress() })
 }
 
-// unlessHung runs work, but stops waiting for it once progress has stayed the same for c.Timeout.
+// unlessHung runs work, but stops waiting for it once progress has stayed the same for timeout.
 // A system call cannot be interrupted, so another goroutine makes them.
-func (c *Copy) unlessHung(work func() error, progress func() uint64) error {
+func (c *Copy) unlessHung(work func() error, timeout time.Duration, progress func() uint64) error {
 	done := make(chan error, 1)
 	c.committing.Go(func() { done <- work() })
 
@@ -150,7 +155,7 @@ func (c *Copy) unlessHung(work func() error, progress func() uint64) error {
 		select {
 		case err := <-done:
 			return err
-		case <-time.After(c.Timeout / checks):
+		case <-time.After(timeout / checks):
 		}
 
 		idle++
@@ -159,7 +164,8 @@ func (c *Copy) unlessHung(work func() error, progress func() uint64) error {
 			idle = 0
 		}
 	}
-	return fmt.Errorf("the disk of %s has not responded for %v", c.target.Path, c.Timeout)
+	c.abandoned = true
+	return fmt.Errorf("the disk of %s has not responded for %v", c.target.Path, timeout)
 }
 
 func (c *Copy) commit() error {
@@ -176,11 +182,14 @@ func (c *Copy) commit() error {
 	if _, err := os.Stat(filepath.Join(c.source, storeDir)); err != nil {
 		return fmt.Errorf("the original has disappeared: %w", err)
 	}
-	if err := c.target.MoveInto(c.files.Dir, c.target.Join(datadir.Volumes, filepath.Base(c.source))); err != nil {
+	if err := c.target.MoveInto(c.files.Dir, c.finalName()); err != nil {
 		return err
 	}
+	c.named = true
 	return vfs.OS().SyncDir(c.target.Path) // this may be the disk's first volume
 }
+
+func (c *Copy) finalName() string { return c.target.Join(datadir.Volumes, filepath.Base(c.source)) }
 
 func (c *Copy) closeObjects() error {
 	objects := c.objects
@@ -195,6 +204,10 @@ func (c *Copy) closeObjects() error {
 func (c *Copy) Close() error {
 	c.committing.Wait()
 	closeErr := c.closeObjects()
-	discardErr := c.target.Discard(c.files.Dir)
+	dir := c.files.Dir
+	if c.abandoned && c.named {
+		dir = c.finalName() // the original has changed meanwhile
+	}
+	discardErr := c.target.Discard(dir)
 	return errors.Join(closeErr, discardErr)
 }

@@ -63,7 +63,6 @@ func TestCopyHasLateWrites(t *testing.T) {
 func TestCommitGivesUpOnHungTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		move := New(t.TempDir(), nil /* replica */, &datadir.Dir{Path: t.TempDir()})
-		move.Timeout = ClientsTimeout
 
 		var steps atomic.Uint64
 		slow := func() error {
@@ -73,11 +72,11 @@ func TestCommitGivesUpOnHungTarget(t *testing.T) {
 			}
 			return nil
 		}
-		must(t, move.unlessHung(slow, steps.Load))
+		must(t, move.unlessHung(slow, 2*time.Second, steps.Load))
 
 		began := time.Now()
 		thaw := make(chan error)
-		err := move.unlessHung(func() error { return <-thaw }, steps.Load)
+		err := move.unlessHung(func() error { return <-thaw }, 2*time.Second, steps.Load)
 		if waited := time.Since(began); err == nil || waited > 2*time.Second {
 			t.Errorf("a hung step: got %v after %v, want an error within 2 s", err, waited)
 		}

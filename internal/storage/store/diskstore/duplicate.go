@@ -30,7 +30,7 @@ import (
 // after it. A late repetition may undo what the pass has seen, but only until the next ones.
 //
 // A failure of the duplicate never reaches the store's callers. It only ends the duplicate. So does
-// a disk that hangs: after duplicateTimeout, or fullQueueTimeout after the queue has filled up.
+// a disk that hangs: after duplicateTimeout, or after Timeout while the queue is full.
 type Duplicate struct {
 	// source supplies the paths of the originals. It has no open files.
 	source  *objects
@@ -38,6 +38,9 @@ type Duplicate struct {
 	locks   [64]wait.Mutex // by the ID of the object
 	working sync.WaitGroup // see locked
 	err     atomic.Pointer[error]
+	// writeProgress is the target's WriteProgress. showsSyncs means that it changes during a sync.
+	writeProgress func() uint64
+	showsSyncs    bool
 
 	mu          sync.Mutex
 	queue       []repetition // each stays until it has been made
@@ -70,16 +73,17 @@ const (
 	// duplicateTimeout is generous, because a failure may cost days of copying.
 	duplicateTimeout = 30 * time.Second
 	// duplicateQueueBytes bridges the pauses of the target. Once that much is queued, clients wait
-	// for each change to be repeated, but for no longer than fullQueueTimeout.
+	// for each change to be repeated.
 	duplicateQueueBytes = 32 << 20
-	fullQueueTimeout    = 1500 * time.Millisecond
+	// clientsTimeout is how long clients wait for a target that completes no write.
+	clientsTimeout = 5 * time.Second
 	// duplicateKeptFree is the space that a reservation leaves free on the target.
 	duplicateKeptFree = 128 << 20
 )
 
 var (
 	errDuplicateClosed = errors.New("store: the duplicate is closed")
-	errDuplicateStalls = fmt.Errorf("the copying has held up clients for %v, so a disk may be hung", fullQueueTimeout)
+	errDuplicateStalls = errors.New("the copying has held up clients without any progress, so a disk may be hung")
 	errDuplicateHangs  = fmt.Errorf("one of the two disks has not responded for %v", duplicateTimeout)
 )
 
@@ -98,7 +102,10 @@ func NewDuplicate(sourceDir, targetDir string) (*Duplicate, error) {
 	target.expectsReads = func() bool { return false }
 
 	source := &objects{root: filepath.Join(sourceDir, "objects"), offsetBits: bits}
-	return &Duplicate{source: source, target: target}, nil
+	return &Duplicate{
+		source: source, target: target,
+		writeProgress: target.WriteProgress, showsSyncs: target.host.completedWrites() != 0,
+	}, nil
 }
 
 // RepeatOn makes the store repeat all changes to objects on a duplicate, until that is closed. Any
@@ -131,7 +138,10 @@ func (d *Disk) repeatWrite(id uint64, off int64, data []byte) {
 
 // enqueue adds a change to the queue once that has room, unless the duplicate fails.
 func (d *Duplicate) enqueue(change repetition) {
-	for {
+	// Counting the checks keeps a pause of the whole process from looking like a hang.
+	const checks = 10
+	var position uint64
+	for idle := 0; idle <= checks; {
 		advanced := d.advanced.Next()
 		if settled := d.tryEnqueue(change); settled {
 			return
@@ -139,10 +149,24 @@ func (d *Duplicate) enqueue(change repetition) {
 
 		select {
 		case <-advanced:
-		case <-time.After(fullQueueTimeout):
-			d.fail(errDuplicateStalls)
+		case <-time.After(d.Timeout() / checks):
+			idle++
+			if now := d.Progress(); now != position {
+				position = now
+				idle = 1
+			}
 		}
 	}
+	d.fail(errDuplicateStalls)
+}
+
+// Timeout returns how long Progress may stay the same while clients are waiting. It is long on a
+// file system such as ZFS, on which a slow sync cannot be told from a hang.
+func (d *Duplicate) Timeout() time.Duration {
+	if d.showsSyncs {
+		return clientsTimeout
+	}
+	return duplicateTimeout
 }
 
 // tryEnqueue returns false if the change must wait for room.
@@ -212,7 +236,7 @@ func (d *Duplicate) awaitQueued() error {
 
 // Progress returns a number that changes while the target makes progress. It never waits for the
 // disk, and may be called after Close.
-func (d *Duplicate) Progress() uint64 { return d.repeated.Load() + d.target.WriteProgress() }
+func (d *Duplicate) Progress() uint64 { return d.repeated.Load() + d.writeProgress() }
 
 // AwaitWriteback waits briefly if the writes to objects are too far ahead of the disk. A writer
 // that calls it after each write goes at the disk's pace, which bounds the time of SyncObjects.

@@ -192,6 +192,8 @@ func TestHangingDuplicateSparesClients(t *testing.T) {
 		check(t, err)
 		d := new(Disk)
 		d.RepeatOn(duplicate)
+		duplicate.showsSyncs = true
+		duplicate.writeProgress = func() uint64 { return 0 }
 
 		began := time.Now()
 		d.repeat(1, func(*objects) error {
@@ -210,13 +212,35 @@ func TestHangingDuplicateSparesClients(t *testing.T) {
 		for range 100 {
 			d.repeatWrite(1, 0, make([]byte, 1<<20))
 		}
-		if waited := time.Since(began); waited > 2*time.Second {
-			t.Errorf("the writes have waited for %v, want at most 2 s", waited)
+		if waited := time.Since(began); waited > 6*time.Second {
+			t.Errorf("the writes have waited for %v, want at most 6 s", waited)
 		}
 		if err := duplicate.Sync(); !errors.Is(err, errDuplicateStalls) {
 			t.Errorf("Sync: got %v, want %v", err, errDuplicateStalls)
 		}
 		close(thaw)
+		check(t, duplicate.Close())
+	})
+}
+
+// TestSlowDuplicateIsKept has a target that is busy with a long sync while the queue is full.
+func TestSlowDuplicateIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		duplicate, err := NewDuplicate(t.TempDir(), t.TempDir())
+		check(t, err)
+		d := new(Disk)
+		d.RepeatOn(duplicate)
+		duplicate.showsSyncs = true
+		duplicate.writeProgress = func() uint64 { return uint64(time.Now().Unix()) }
+
+		d.repeat(1, func(*objects) error {
+			time.Sleep(20 * time.Second)
+			return nil
+		})
+		for range duplicateQueueBytes/duplicateMinCost + 1 {
+			d.repeat(1, func(*objects) error { return nil })
+		}
+		check(t, duplicate.Sync())
 		check(t, duplicate.Close())
 	})
 }
