@@ -65,11 +65,12 @@ func inodesIn(pairs []pair) (inos []schema.Ino) {
 	return inos
 }
 
-// dropUnfilled removes what crashes have left in the room of bundles, which new blocks would reuse.
+// dropUnfilled removes what crashes have left in the room of the bundles that are being filled,
+// which new blocks would reuse.
 func (s *site) dropUnfilled() {
 	check(s.t, s.v.Blocks.ViewBlocks(func(records *content.Txn) {
 		check(s.t, s.mem.ListObjects(func(id uint64) bool {
-			if pack, ok := content.IsPack(id); ok && content.IsBundle(pack) {
+			if pack, ok := content.IsPack(id); ok && content.IsBundle(pack) && records.FilledBytes(pack) > 0 {
 				check(s.t, s.mem.TruncateObject(id, int64(records.FilledBytes(pack))))
 			}
 			return true

@@ -195,9 +195,6 @@ func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Me
 	case f.world.cfg.Mutation == SkipVerification:
 		return func(m *store.Mem) { flipUnnoticed(m, objects) }
 	case kind == 0:
-		if off%content.BlockBytes != 0 {
-			storage.cutBlocks = append(storage.cutBlocks, objectOffset{id: id, off: off - off%content.BlockBytes})
-		}
 		return func(m *store.Mem) { _ = m.TruncateObject(id, off) }
 	case kind == 1:
 		return func(m *store.Mem) { _ = m.RemoveObject(id) }
@@ -362,9 +359,7 @@ func (st *simStore) measureBundle(id uint64) (size int64, hasRoom bool) {
 		if err != nil || off >= filled {
 			return size, filled < content.BundleBlocks*content.BlockBytes
 		}
-		if !slices.Contains(st.cutBlocks, objectOffset{id: id, off: off}) {
-			size += content.BlockBytes
-		}
+		size += content.BlockBytes
 	}
 }
 

@@ -53,8 +53,6 @@ type simStore struct {
 	kept map[blockID]blockState
 	// account is the store's usage of a shared disk.
 	account account
-	// cutBlocks lists the blocks within which a fault may have truncated an object.
-	cutBlocks []objectOffset
 }
 
 // pastWrite is a write to an object, with the bytes that it replaced.

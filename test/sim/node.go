@@ -809,16 +809,20 @@ func (m machine) Install(r io.Reader) error {
 	}
 
 	healer := m.node.up.healer
-	healer.BeforeInstall()
-	if err := m.Volume.Install(r); err != nil {
+	err := healer.Install(func() error {
+		if err := m.Volume.Install(r); err != nil {
+			return err
+		}
+
+		m.node.checkKept()
+		healer.unsynced = false
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 
-	m.node.checkKept()
-	healer.unsynced = false
-
 	// The healer starts at once to fetch the blocks that the snapshot has left missing.
-	healer.AfterInstall()
 	healer.tasks.poll()
 	return nil
 }

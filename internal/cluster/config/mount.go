@@ -47,7 +47,8 @@ func (v *VolumeSpec) MountArguments(path, principals string) (options []string, 
 		names = v.kerberosNames(principals)
 	}
 	if len(names) > 0 {
-		source = names[0] + source[strings.Index(source, ":/"):]
+		_, path, _ := strings.Cut(source, ":/")
+		source = names[0] + ":/" + path
 	}
 	return options, source
 }

@@ -119,7 +119,7 @@ type Healer struct {
 	// unobtainableBytes is the number of missing bytes that no replica could supply in the last
 	// pass of the rebuild.
 	unobtainableBytes atomic.Uint64
-	// installs counts the calls of AfterInstall. It changes only while mu is held.
+	// installs counts the calls of afterInstall. It changes only while mu is held.
 	installs atomic.Uint64
 	// repairsUnsynced is set if repaired blocks may not be durable yet.
 	repairsUnsynced atomic.Bool
@@ -273,9 +273,20 @@ func (h *Healer) Tick() {
 	}
 }
 
-// BeforeInstall must be called before a Raft snapshot is installed. It forgets which blocks are
+// Install calls a function that installs a Raft snapshot, and keeps the Healer in step with it.
+func (h *Healer) Install(install func() error) error {
+	h.beforeInstall()
+	if err := install(); err != nil {
+		return err
+	}
+
+	h.afterInstall()
+	return nil
+}
+
+// beforeInstall forgets which blocks are
 // lost or unobtainable, because the Raft snapshot may bring new versions of them.
-func (h *Healer) BeforeInstall() {
+func (h *Healer) beforeInstall() {
 	h.unobtainableBytes.Store(0)
 
 	h.mu.Lock()
@@ -292,9 +303,9 @@ func (h *Healer) BeforeInstall() {
 	}
 }
 
-// AfterInstall must be called once a Raft snapshot is installed. It starts to fetch the file data,
+// afterInstall starts to fetch the file data,
 // which the snapshot does not contain, and voids the result of a pass that began before.
-func (h *Healer) AfterInstall() {
+func (h *Healer) afterInstall() {
 	h.mu.Lock()
 	h.installs.Add(1)
 	h.unobtainableBytes.Store(0)

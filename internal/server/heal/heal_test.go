@@ -350,7 +350,8 @@ func TestRebuildPassSpansInstall(t *testing.T) {
 		for _, installs := range []bool{false, true} {
 			follower := leader.follower(t)
 			if installs {
-				follower.Blocks = interruptedBlocks{Blocks: follower.Blocks, onSave: follower.AfterInstall}
+				install := func() { must(t, follower.Install(func() error { return nil })) }
+				follower.Blocks = interruptedBlocks{Blocks: follower.Blocks, onSave: install}
 			}
 
 			must(t, follower.Healer.rebuild(t.Context()))

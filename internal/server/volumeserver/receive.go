@@ -111,13 +111,13 @@ func (m *limitedStream) Receive() ([]byte, error) {
 
 // Install implements durable.StateMachine.
 func (m *machine) Install(r io.Reader) error {
-	m.intake.healer.BeforeInstall()
-	m.intake.fullDisk.installing.Store(true)
-	err := m.Volume.Install(r)
-	m.intake.fullDisk.installing.Store(false)
+	err := m.intake.healer.Install(func() error {
+		m.intake.fullDisk.installing.Store(true)
+		defer m.intake.fullDisk.installing.Store(false)
+		return m.Volume.Install(r)
+	})
 	if err == nil {
 		m.intake.disk.Shortages.Forget(m.intake.number)
-		m.intake.healer.AfterInstall()
 		wait.Notify(m.intake.carriedChanged)
 		return nil
 	}

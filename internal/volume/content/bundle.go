@@ -223,6 +223,14 @@ func sweepBundle(objects store.Store, unused []Range) error {
 		if off >= end {
 			break
 		}
+		// Damage may have cut the object within a block, which a hole would not free. Unlike a
+		// truncation, a write cannot shorten the object.
+		if partial := end % BlockBytes; partial != 0 {
+			if err := objects.WriteObject(object, end-partial, make([]byte, BlockBytes)); err != nil {
+				return err
+			}
+			end += BlockBytes - partial
+		}
 		if err := objects.PunchObject(object, off, end-off); err != nil {
 			return err
 		}
