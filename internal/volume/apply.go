@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -266,6 +267,11 @@ func (tx *Tx) call(entry *Entry) []byte {
 	tx.v.costs.add(tx.meta.Index, req.Costs)
 
 	records := tx.stampAuditRecords(req)
+	for i := range records {
+		if entry.CollectsRefusals && records[i].Status != nfsstatus.OK {
+			records[i].Collected = true
+		}
+	}
 	if len(records) > 0 && tx.v.onAudit != nil {
 		tx.v.onAudit(records)
 	}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"holdfast/internal/base/cause"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/locate"
@@ -30,7 +29,6 @@ func (tx *Tx) AuditsRefusal(export uint32, status nfsstatus.Status) bool {
 // handle is a directory, and the operation concerns that name in it.
 func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Handle, name []byte) {
 	record := schema.AuditRecord{Op: op, Status: status, Ino: handle.Ino}
-	record.Collected = tx.Version() >= clusterversion.LimitedRefusals
 	if len(name) > 0 {
 		// The name comes from a refused request, so its length may not have been checked.
 		name = name[:min(len(name), schema.MaxNameBytes)]

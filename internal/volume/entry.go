@@ -79,6 +79,9 @@ type Entry struct {
 	// Omitted is a part of Call.Args that the log leaves out, and that is decoded as zeros. It is
 	// the data of a WRITE for which there is no space. All WRITEs of such an entry fail.
 	Omitted Span
+	// CollectsRefusals leaves the audit records of the call's refusals to the leader, which limits
+	// their rate. It needs clusterversion.LimitedRefusals.
+	CollectsRefusals bool
 	// Payload aliases the encoded entry after DecodeEntry.
 	Payload []byte
 }
@@ -90,9 +93,10 @@ type Entry struct {
 // Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
 // value, padded to a multiple of 4 bytes.
 const (
-	entryFixedBytes = 80
-	flagFull        = 1
-	flagExhausted   = 2
+	entryFixedBytes      = 80
+	flagFull             = 1
+	flagExhausted        = 2
+	flagCollectsRefusals = 4
 
 	fieldRules      = 1 // see appendRule
 	fieldCall       = 2 // XID, program, version, procedure
@@ -288,6 +292,9 @@ func (e *Entry) appendFixedPart(buf []byte) []byte {
 	if e.Room.Exhausted {
 		flags |= flagExhausted
 	}
+	if e.CollectsRefusals {
+		flags |= flagCollectsRefusals
+	}
 
 	buf = append(buf, byte(e.Kind), flags)
 	buf = binary.BigEndian.AppendUint16(buf, e.Client.Port())
@@ -382,12 +389,13 @@ func DecodeEntry(encoded []byte, entry *Entry) error {
 
 	flags := encoded[offsetFlags]
 	transport := binary.BigEndian.Uint64(encoded[offsetTransport:])
-	if flags&^(flagFull|flagExhausted) != 0 || transport > math.MaxUint8 {
+	if flags&^(flagFull|flagExhausted|flagCollectsRefusals) != 0 || transport > math.MaxUint8 {
 		return fmt.Errorf("%w: spare bits of the header are set", ErrUnknownEntry)
 	}
 
 	*entry = Entry{
-		Kind: EntryKind(encoded[offsetKind]),
+		Kind:             EntryKind(encoded[offsetKind]),
+		CollectsRefusals: flags&flagCollectsRefusals != 0,
 		Room: txn.Room{
 			Full:      flags&flagFull != 0,
 			Exhausted: flags&flagExhausted != 0,

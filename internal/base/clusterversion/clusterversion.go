@@ -133,7 +133,7 @@ const RelayedClusterLog = release12
 // copy for snapshots faster than a full disk gets the originals back.
 const OverwritesProceed = release12
 
-// LimitedRefusals leaves the audit records of all refused requests to the leader, which limits
+// LimitedRefusals lets an entry leave the audit records of its refusals to the leader, which limits
 // their rate.
 const LimitedRefusals = release12
 

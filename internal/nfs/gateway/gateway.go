@@ -18,6 +18,7 @@ import (
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/invariants"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
@@ -136,6 +137,8 @@ type Config struct {
 	OnRefusal func(Refusal)
 	// OnAudit, if set, receives the audit records of requests that are not logged.
 	OnAudit func([]schema.AuditRecord)
+	// RefusedOften, if set, decides volume.Entry.CollectsRefusals. It must be cheap.
+	RefusedOften func(client netip.Addr) bool
 }
 
 // DefaultMinPackBytes is the default of Config.MinPackBytes. A pack costs a second flush and moves
@@ -834,6 +837,9 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		Room:      budget.Room,
 		Bulk:      packed,
 		Omitted:   omitted,
+	}
+	if g.cfg.RefusedOften != nil && g.cfg.RefusedOften(req.Client.Addr().Unmap()) {
+		entry.CollectsRefusals = g.cfg.Volume.Version() >= clusterversion.LimitedRefusals
 	}
 	req.compound.Release()
 

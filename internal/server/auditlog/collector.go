@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -35,6 +36,13 @@ const (
 	maxCallerRefusals = 100
 	maxClientRefusals = 1000
 	maxTotalRefusals  = 10_000
+
+	// Apply stores the refusals of logged requests in order, and so that no failover loses them. It
+	// knows no limits, so a client with floodRefusals in a second loses that for floodMemory.
+	floodRefusals = 20
+	floodMemory   = time.Minute
+	// maxFloods limits the clients that are remembered. Beyond it, all count as flooding.
+	maxFloods = 1 << 14
 )
 
 const (
@@ -65,6 +73,8 @@ type Collector struct {
 	// flushDue means that enough records wait to fill an entry, and that the last attempt to log an
 	// entry has not failed.
 	flushDue atomic.Bool
+	// hasFloods means that floodedAt is not empty.
+	hasFloods atomic.Bool
 
 	mu          sync.Mutex // guards the following fields
 	records     []schema.AuditRecord
@@ -74,6 +84,8 @@ type Collector struct {
 	// is a Unix time.
 	refusals   tally
 	refusalsAt int64
+	// floodedAt has the time at which each client last had floodRefusals.
+	floodedAt map[netip.Addr]time.Time
 	// opens has the time of the last record for each open.
 	opens map[open]int64
 	// The following fields describe what was omitted since the last gap.
@@ -163,19 +175,48 @@ func (c *Collector) Add(records []schema.AuditRecord) {
 }
 
 // AddApplied is like Add for a request that went through the Raft log. Apply has already stored its
-// records, except for refusals and implied opens, so only those are collected.
+// records, except for those that are marked as Collected.
 func (c *Collector) AddApplied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	for i := range records {
 		record := &records[i]
-		if record.Collected {
+		switch {
+		case record.Collected:
 			c.admit(record)
-		} else {
+		case record.Status != nfsstatus.OK:
+			c.admitRefusal(callerOf(record)) // it only has to be counted
+		default:
 			c.rememberOpen(record)
 		}
 	}
+}
+
+// RefusedOften reports whether a client has lately had too many refusals for apply to store them.
+func (c *Collector) RefusedOften(client netip.Addr) bool {
+	if !c.hasFloods.Load() {
+		return false
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.startSecond()
+	_, flooded := c.floodedAt[client]
+	return flooded || len(c.floodedAt) >= maxFloods
+}
+
+// startSecond resets the count of refusals if a new second has begun. The caller holds c.mu.
+func (c *Collector) startSecond() {
+	now := c.Now()
+	if now.Unix() == c.refusalsAt {
+		return
+	}
+
+	c.refusals = tally{}
+	c.refusalsAt = now.Unix()
+	maps.DeleteFunc(c.floodedAt, func(_ netip.Addr, at time.Time) bool { return now.Sub(at).Abs() > floodMemory })
+	c.hasFloods.Store(len(c.floodedAt) > 0)
 }
 
 // admit enqueues a record. It drops an implied open if the same caller's open of that file was
@@ -214,19 +255,24 @@ func (c *Collector) admit(record *schema.AuditRecord) {
 // admitRefusal reports whether the record of another refused request fits into the queue and into
 // this second's limits on refusals, and counts it if so. The caller holds c.mu.
 func (c *Collector) admitRefusal(from caller) bool {
-	if second := c.Now().Unix(); second != c.refusalsAt {
-		c.refusals = tally{}
-		c.refusalsAt = second
-	}
+	c.startSecond()
 
 	// Refusals may fill only a part of the queue, so that they cannot crowd out the opens.
 	hasRoom := c.queuedBytes.below(from, maxCallerBytes/2, maxClientBytes*3/4, maxCollectedBytes/2)
-	if !hasRoom || !c.refusals.below(from, maxCallerRefusals, maxClientRefusals, maxTotalRefusals) {
-		return false
+	admitted := hasRoom && c.refusals.below(from, maxCallerRefusals, maxClientRefusals, maxTotalRefusals)
+	if admitted {
+		c.refusals.add(from, 1)
 	}
 
-	c.refusals.add(from, 1)
-	return true
+	floods := !admitted || c.refusals.clients[from.client] >= floodRefusals
+	if floods && len(c.floodedAt) < maxFloods {
+		if c.floodedAt == nil {
+			c.floodedAt = map[netip.Addr]time.Time{}
+		}
+		c.floodedAt[from.client] = c.Now()
+		c.hasFloods.Store(true)
+	}
+	return admitted
 }
 
 // rememberOpen notes the time of a successful open, and ignores all other records. Once maxOpens

@@ -101,6 +101,12 @@ func (a *auditor) AppliedRecords(records []schema.AuditRecord) {
 	}
 }
 
+// RefusedOften implements feature.RecordObserver.
+func (a *auditor) RefusedOften(client netip.Addr) bool {
+	collector := a.collector.Load()
+	return collector != nil && collector.RefusedOften(client)
+}
+
 // flushIfDue has the collected records logged before the next tick, if they fill an entry.
 func (a *auditor) flushIfDue(collector *Collector) {
 	if collector.FlushDue() {

@@ -27,6 +27,8 @@ type RecordObserver interface {
 	AppliedRecords(records []schema.AuditRecord)
 	// UnloggedRecords gets the records of a request that the leader answers without a log entry.
 	UnloggedRecords(records []schema.AuditRecord)
+	// RefusedOften reports whether the leader must limit the records of a client's refusals.
+	RefusedOften(client netip.Addr) bool
 }
 
 // RetirementGuard is a Feature that keeps data outside the replicated state, which the deletion of

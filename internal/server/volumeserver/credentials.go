@@ -60,7 +60,7 @@ type withdrawal struct {
 type lastRefusal struct {
 	since, at time.Time
 	why       string
-	// routine means that a single one may be part of a negotiation, or be mended at once.
+	// routine means that a single one may be part of a negotiation, or be fixed at once.
 	routine bool
 }
 

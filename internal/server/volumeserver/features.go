@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
@@ -57,6 +58,10 @@ func (fs *featureSet) delay(client netip.Addr, first uint8) {
 	for _, pacer := range fs.pacers[first:] {
 		pacer.Delay(client)
 	}
+}
+
+func (fs *featureSet) refusedOften(client netip.Addr) bool {
+	return slices.ContainsFunc(fs.observers, func(o feature.RecordObserver) bool { return o.RefusedOften(client) })
 }
 
 func (fs *featureSet) appliedRecords(records []schema.AuditRecord) {

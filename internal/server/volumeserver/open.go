@@ -263,6 +263,7 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 		Budget:          s.space.budget,
 		OnRefusal:       s.access.noteRefusal,
 		OnAudit:         s.features.unloggedRecords,
+		RefusedOften:    s.features.refusedOften,
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 
