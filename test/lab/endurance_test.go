@@ -123,7 +123,7 @@ func (x *chaos) fillVolume() {
 
 	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "1MiB")
 	time.Sleep(15 * time.Second) // for a snapshot, and for the database to write to its blocks
-	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "0")
+	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "none")
 	x.full = append(x.full, fullDiskInterval{start: began, end: time.Now().Add(chaosFullGrace)})
 }
 
