@@ -222,8 +222,10 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 			runs, committed, found, committed, committed+2*runs)
 	}
 
-	expected := "No space left|database system is|terminating connection|due to administrator command|current " +
-		"transaction is aborted"
+	// A table that could not grow has "data beyond EOF", because Linux has dropped the new page.
+	// The same happens with the kernel's server.
+	expected := "No space left|unexpected data beyond EOF|database system is|terminating connection|" +
+		"due to administrator command|current transaction is aborted"
 	if sh(db.t, db.g, "grep -m1 'No space left' /tmp/log || true") != "" {
 		expected += "|checkpoint request failed"
 	}
