@@ -2,7 +2,9 @@ package security
 
 import (
 	"bytes"
+	"fmt"
 	"math"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -89,7 +91,11 @@ func TestRefusalsAreLimited(t *testing.T) {
 			}
 		}
 		limit := perSecond * (int(time.Since(began)/time.Second) + 2)
-		time.Sleep(5 * time.Second)
+		// The gap for the omitted refusals follows those that are recorded.
+		nodetest.Await(t, func() bool {
+			gaps, _ := c.Nodes[0].API().Audit(c.Context(), "v", api.AuditOptions{Op: schema.AuditGap})
+			return strings.Contains(fmt.Sprint(gaps.Records), "refusals were not recorded")
+		}, func() string { return "the audit log does not say that refusals were omitted" })
 
 		found, err := c.Nodes[0].API().Audit(c.Context(), "v", api.AuditOptions{Op: "refused", Limit: attempts})
 		c.Must(err)
