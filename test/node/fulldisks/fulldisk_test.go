@@ -362,12 +362,13 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	}
 
 	var snapshots []string
+	deleteOldest := func() {
+		oldest := api.DeleteSnapshotOptions{Path: "/data", Name: snapshots[0]}
+		c.Must(errOf(admin.DeleteSnapshots(c.Context(), "v", oldest)))
+		snapshots = snapshots[1:]
+	}
 	jobs := []func(){
-		func() {
-			oldest := api.DeleteSnapshotOptions{Path: "/data", Name: snapshots[0]}
-			c.Must(errOf(admin.DeleteSnapshots(c.Context(), "v", oldest)))
-			snapshots = snapshots[1:]
-		},
+		deleteOldest,
 		func() {
 			request := api.CloneRequest{Path: "/data", Name: snapshots[0], To: "/clone"}
 			mayLackSpace(admin.Clone(c.Context(), "v", request))
@@ -407,6 +408,17 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		},
 	}
 
+	// Overwrites wait once the snapshots have used up the reserve. The administrator does what the
+	// alert says, but not before it says so.
+	relieved := 0
+	relieve := func() {
+		status, err := admin.Status(c.Context(), false /* local */)
+		if err == nil && slices.ContainsFunc(status.Alerts, saysWritesWait) && len(snapshots) > 0 {
+			deleteOldest()
+			relieved++
+		}
+	}
+
 	// A round takes a snapshot, and runs a job while all clients work.
 	round := func(job func()) {
 		name := fmt.Sprint("s", random.Uint32())
@@ -415,8 +427,10 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 
 		var wg sync.WaitGroup
 		defer wg.Wait()
+		var finished atomic.Int32
 		for _, g := range gluttons {
 			wg.Go(func() {
+				defer finished.Add(1)
 				for range 60 {
 					if err := g.step(); err != nil {
 						t.Error(err)
@@ -426,6 +440,12 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			})
 		}
 		job()
+
+		// A glutton that is never relieved ends with an error.
+		for int(finished.Load()) < len(gluttons) {
+			time.Sleep(time.Second)
+			relieve()
+		}
 	}
 
 	// The jobs begin once the disks are full.
@@ -455,6 +475,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	}
 
 	t.Logf("one client's operations: done %v, refused %v", gluttons[0].done, gluttons[0].refused)
+	t.Logf("%d snapshots were deleted for waiting writes", relieved)
 	c.ExpectEqualReplicas()
 	for _, n := range c.Nodes {
 		log, err := os.ReadFile(n.Log)

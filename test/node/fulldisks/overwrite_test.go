@@ -46,12 +46,17 @@ func overwriteAside(c *nodetest.Cluster, client nfsclient.Client, name string, d
 	return done
 }
 
+func saysWritesWait(alert api.Alert) bool {
+	return strings.Contains(alert.Text, "writes are waiting for space")
+}
+
 // awaitWaitingWrites waits for the alert that says so, and returns it.
 func awaitWaitingWrites(c *nodetest.Cluster) api.Alert {
 	c.T.Helper()
-	saysSo := func(alert api.Alert) bool { return strings.Contains(alert.Text, "writes are waiting for space") }
-	status := c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool { return slices.ContainsFunc(s.Alerts, saysSo) })
-	return status.Alerts[slices.IndexFunc(status.Alerts, saysSo)]
+	status := c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool {
+		return slices.ContainsFunc(s.Alerts, saysWritesWait)
+	})
+	return status.Alerts[slices.IndexFunc(status.Alerts, saysWritesWait)]
 }
 
 // TestOverwriteWaits overwrites more of a snapshot's data than the reserve holds. The write waits
