@@ -5,6 +5,7 @@ package lab
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -115,14 +116,34 @@ func TestEndurance(t *testing.T) {
 		trial.done["overloads"], trial.done["tenants"])
 }
 
-// fillVolume leaves the volume without any room for a while, by lowering its size.
+// fillVolume leaves the volume without any room, by lowering its size, until the clients have
+// overwritten a fair amount of what snapshots share.
 func (x *chaos) fillVolume() {
 	x.logf("the volume is over its size")
 	x.done["full volumes"]++
 	began := time.Now()
+	leader := awaitHealthy(x.t, x.c)
+	command(x.t, leader, "volume", "set", clusterVolume, "--size", "1MiB")
 
-	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "1MiB")
-	time.Sleep(15 * time.Second) // for a snapshot, and for the database to write to its blocks
+	// Growth is refused, so only such overwrites raise the usage. It also falls, whenever
+	// keepCopying deletes a snapshot.
+	ctx, cancel := context.WithTimeout(x.t.Context(), longWait)
+	defer cancel()
+	overwritten, last := uint64(0), uint64(math.MaxUint64)
+	for overwritten < 512<<10 {
+		if !wait.Pause(ctx, time.Second) {
+			x.t.Fatalf("only %d bytes were overwritten while the volume was full", overwritten)
+		}
+		status, err := leader.Status(ctx)
+		if err != nil {
+			continue
+		}
+
+		used := status.Volume(clusterVolume).UsedBytes
+		overwritten += used - min(used, last)
+		last = used
+	}
+
 	command(x.t, awaitHealthy(x.t, x.c), "volume", "set", clusterVolume, "--size", "none")
 	x.full = append(x.full, fullDiskInterval{start: began, end: time.Now().Add(chaosFullGrace)})
 }

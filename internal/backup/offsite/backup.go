@@ -151,7 +151,10 @@ func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 
 // run finishes an interrupted backup, makes a new one if it is due or requested, and deletes the
 // expired ones. It returns the newest. request is nil for a scheduled run.
-func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (repository.Backup, error) {
+func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repository.Backup, err error) {
+	yieldsBefore := b.yields.Load()
+	defer func() { err = b.explainYield(err, yieldsBefore) }()
+
 	requested := request != nil
 	full := requested && request.Full
 	retrying := !b.isSettled // the last attempt has failed, or was another leader's

@@ -26,6 +26,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -134,6 +135,8 @@ type Jobs struct {
 	groupMu wait.RWMutex
 	// keyMu is held while a key is offered to a repository, or confirmed, at a caller's request.
 	keyMu wait.Mutex
+	// yields counts the times that the backup jobs' snapshots were given up for their space.
+	yields atomic.Uint64
 
 	mu           sync.Mutex
 	backups      map[string]*backupJob // by name

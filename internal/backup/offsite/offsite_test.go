@@ -23,6 +23,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -550,6 +551,29 @@ func TestDeepTree(t *testing.T) {
 				t.Errorf("%s has %d directories and the transfer %+v (%v), want %d and none",
 					path, d.Usage.Files, d.Transfer, err, last)
 			}
+		}
+	})
+}
+
+// TestYieldDuringBackup makes overwrites wait while a backup is reading its snapshot.
+func TestYieldDuringBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 30, 500_000)
+		vol.addJob()
+		jobs, _ := vol.lead()
+		vol.pace = time.Minute
+
+		done := make(chan error, 1)
+		go func() {
+			_, err := jobs.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+			done <- err
+		}()
+		time.Sleep(vol.pace / 2) // the first batch is under way
+
+		check(t, jobs.yieldSnapshots(spaceSituation{writesWait: true, backingUp: true}))
+		if err := <-done; !errors.Is(err, cause.NoSpace) {
+			t.Errorf("the backup: got %v, want an error about the full volume", err)
 		}
 	})
 }

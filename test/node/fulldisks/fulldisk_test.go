@@ -377,7 +377,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		func() {
 			c.Must(errOf(admin.Rollback(c.Context(), "v", api.RollbackRequest{Path: "/side", Name: "first"})))
 		},
-		func() { c.RunBackup(c.Leader()) },
+		func() { mayLackSpace(c.Leader().API().RunBackup(c.Context(), "v", api.BackupRequest{})) },
 		func() {
 			request := api.BackupRestoreRequest{Path: "/data", To: "/restored"}
 			mayLackSpace(admin.RestoreBackup(c.Context(), "v", request))

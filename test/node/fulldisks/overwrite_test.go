@@ -97,27 +97,30 @@ func TestOverwriteWaits(t *testing.T) {
 	}
 }
 
-// TestBackupYieldsSpace removes a file that only a backup job's snapshot keeps.
+// TestBackupYieldsSpace replaces a file that would not fit twice, on a volume with a backup job.
 func TestBackupYieldsSpace(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Extra: "    size: 16MiB\n"})
 		client := c.Mount("4.1", "/data")
 		noise := seed.Bytes(t, 10<<20)
-		c.MustWrite(client, "old", noise)
+		c.MustWrite(client, "small", noise[:2<<20])
 		c.SetOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
 		c.RunBackup(c.Leader())
 
-		// The snapshot stays while the clients have room.
-		c.MustWrite(client, "small", noise[:1<<20])
+		// The snapshot stays while the clients have room to replace all that it has.
 		time.Sleep(time.Minute)
 		if names := c.SnapshotNames(); len(names) != 1 {
 			t.Fatalf("the snapshots are %q, want that of the job", names)
 		}
 
-		c.Must(client.Remove(c.Context(), client.Root(), "old"))
-		time.Sleep(200 * time.Millisecond)
-		c.MustWrite(client, "new", noise)
+		c.MustWrite(client, "old", noise)
 		c.AwaitEvent("have given up their snapshots of /data")
+		c.RunBackup(c.Leader())
+		nodetest.Await(t, func() bool { return len(c.SnapshotNames()) == 0 },
+			func() string { return "the job keeps its new snapshot" })
+
+		c.Must(client.Remove(c.Context(), client.Root(), "old"))
+		c.MustWrite(client, "new", noise)
 
 		c.RunBackup(c.Leader())
 		_, err := c.Leader().API().VerifyBackup(c.Context(), "v", api.BackupSource{})

@@ -55,7 +55,6 @@ func testCrashOnFullDisk(t *testing.T, options nodetest.Options) {
 		files = append(files, file)
 	}
 	awaitBallast(c)
-	time.Sleep(5 * time.Second)
 
 	for _, part := range []string{"start", "0", "1", "2", "3", "4", "5", "6", "7"} {
 		if part != "start" || only.Fast != "" {

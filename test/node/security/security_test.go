@@ -92,7 +92,6 @@ func TestClientCertificates(t *testing.T) {
 		file, err := client.(*nfsclient.V4).OpenFile(c.Context(), client.Root(), "file", nfsclient.OpenOptions{})
 		c.Must(err)
 		c.Must(file.Lock(c.Context(), "p", nfsclient.ReadLock, 0, 1))
-		time.Sleep(5 * time.Second) // the list of clients is cached
 
 		warnings := warningsOf(c, func(ctx context.Context) error {
 			_, err := leader.API().Revoke(ctx, serial, api.RevokeOptions{})
