@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 
 	"holdfast/internal/storage/datadir"
 )
@@ -199,4 +200,30 @@ func TestBadPointer(t *testing.T) {
 			t.Errorf("%q names %q, want an error", text, path)
 		}
 	}
+}
+
+// TestTargetHangs makes the last step of a move wait for its SSD.
+func TestTargetHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, "hdd")
+		move := m.newMove("ssd")
+		thaw := make(chan struct{})
+		move.files.Omits = func(string) bool {
+			<-thaw
+			return false
+		}
+
+		if err := move.Commit(); err == nil {
+			t.Fatal("the move has succeeded")
+		}
+		if disk := m.verify(); disk == m.disks["ssd"].Path {
+			t.Errorf("the replica uses %s", disk)
+		}
+
+		close(thaw)
+		must(t, move.Close())
+		if parts, err := List(m.disks["ssd"]); len(parts) > 0 || err != nil {
+			t.Errorf("the SSD has the fast parts %q (error: %v), want none", parts, err)
+		}
+	})
 }

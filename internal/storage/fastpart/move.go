@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/staging"
@@ -25,6 +26,8 @@ type Move struct {
 	source string // the result of Locate
 	name   string // of the new fast part
 	files  *staging.Area
+
+	lastStep staging.LastStep
 
 	stepHook func() // lets tests simulate a crash after a step of Commit
 }
@@ -75,26 +78,18 @@ func IsSettled(name string, sealed []string) bool {
 	return extension == ".sst" || extension == ".blob" || slices.Contains(sealed, filepath.Base(name))
 }
 
+// hangTimeout is how long Commit waits for an SSD that makes no progress. Each of its steps writes
+// a few megabytes at most.
+const hangTimeout = 5 * time.Second
+
 // Commit copies the remaining files of the closed replica, switches it to the copies, and moves the
-// originals to the trash. After an error, the replica is complete in one of the two places.
+// originals to the trash. After an error, the replica is complete in one of the two places, and may
+// be reopened at once.
 func (m *Move) Commit() error {
 	// A replica whose parts do not match must not pass for intact afterward.
 	if _, err := Open(m.dir); err != nil {
 		return err
 	}
-
-	if err := makeDirs(m.files.Dir); err != nil {
-		return err
-	}
-	if err := m.files.Complete(); err != nil {
-		return err
-	}
-
-	// A disk that was unmounted meanwhile has looked empty.
-	if _, err := Locate(m.dir); err != nil {
-		return err
-	}
-	m.stepHook()
 
 	switchOver := m.switchToFast
 	if m.target == m.disk {
@@ -111,27 +106,54 @@ func (m *Move) Commit() error {
 	return Discard(m.source)
 }
 
+// completeFiles copies the remaining files.
+func (m *Move) completeFiles() error {
+	if err := makeDirs(m.files.Dir); err != nil {
+		return err
+	}
+	if err := m.files.Complete(); err != nil {
+		return err
+	}
+
+	// A disk that was unmounted meanwhile has looked empty.
+	_, err := Locate(m.dir)
+	return err
+}
+
 // switchToFast makes the staged files the replica's fast part.
 func (m *Move) switchToFast() error {
+	// The replica does not need the target yet, and so does not wait for one that hangs.
+	for _, step := range []func() error{m.completeFiles, m.nameNewPart} {
+		if err := m.lastStep.Run(m.target.Path, hangTimeout, m.files.Progress, step); err != nil {
+			return err
+		}
+		m.stepHook()
+	}
+	return point(m.dir, m.newPart())
+}
+
+// newPart returns the path of the fast part that the move creates.
+func (m *Move) newPart() string { return pathOn(m.target.Path, m.name) }
+
+// nameNewPart turns the staged files into a fast part, to which nothing points yet.
+func (m *Move) nameNewPart() error {
 	if err := (generations{}).write(m.files.Dir); err != nil {
 		return err
 	}
-
-	part := pathOn(m.target.Path, m.name)
-	if err := makeDir(filepath.Dir(part)); err != nil {
+	if err := makeDir(filepath.Dir(m.newPart())); err != nil {
 		return err
 	}
-	if err := m.target.MoveInto(m.files.Dir, part); err != nil {
-		return err
-	}
-	m.stepHook()
-
-	return point(m.dir, part)
+	return m.target.MoveInto(m.files.Dir, m.newPart())
 }
 
 // switchToLarge moves the staged files into the replica's directory, where they have no effect
 // until the pointer is gone.
 func (m *Move) switchToLarge() error {
+	if err := m.completeFiles(); err != nil {
+		return err
+	}
+	m.stepHook()
+
 	if err := DropLeftovers(m.dir, m.disk); err != nil {
 		return err
 	}
@@ -153,8 +175,15 @@ func (m *Move) switchToLarge() error {
 	return vfs.OS().SyncDir(m.dir)
 }
 
-// Close deletes the copies that Commit has not used.
-func (m *Move) Close() error { return os.RemoveAll(m.files.Dir) }
+// Close deletes the copies that Commit has not used. It waits for a target that hangs.
+func (m *Move) Close() error {
+	if abandoned := m.lastStep.Wait(); abandoned {
+		if err := Discard(m.newPart()); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(m.files.Dir)
+}
 
 // DropLeftovers discards the outdated log and metadata that an interrupted move has left in dir,
 // which is on disk. It does nothing unless the replica has a fast part, and that part is present.

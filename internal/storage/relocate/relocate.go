@@ -17,7 +17,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"holdfast/internal/base/clock"
@@ -48,11 +47,8 @@ type Copy struct {
 	// ClientsWait means that clients wait for the closed replica, so Commit gives up sooner.
 	ClientsWait bool
 
-	// committing covers the work of Commit, which may outlast the call.
-	committing sync.WaitGroup
-	// abandoned means that Commit has given up, and named that its work has named the copy anyway.
-	abandoned bool
-	named     bool
+	lastStep staging.LastStep
+	named    bool // the last step has given the copy the original's name
 
 	source  string
 	replica Replica // nil if it is closed
@@ -139,33 +135,8 @@ func (c *Copy) Commit() error {
 	if c.ClientsWait {
 		timeout = objects.Timeout()
 	}
-	return c.unlessHung(c.commit, timeout, func() uint64 { return objects.Progress() + c.files.Progress() })
-}
-
-// unlessHung runs work, but stops waiting for it once progress has stayed the same for timeout.
-// A system call cannot be interrupted, so another goroutine makes them.
-func (c *Copy) unlessHung(work func() error, timeout time.Duration, progress func() uint64) error {
-	done := make(chan error, 1)
-	c.committing.Go(func() { done <- work() })
-
-	// Counting the checks keeps a pause of the whole process from looking like a hang.
-	const checks = 10
-	position := progress()
-	for idle := 0; idle < checks; {
-		select {
-		case err := <-done:
-			return err
-		case <-time.After(timeout / checks):
-		}
-
-		idle++
-		if now := progress(); now != position {
-			position = now
-			idle = 0
-		}
-	}
-	c.abandoned = true
-	return fmt.Errorf("the disk of %s has not responded for %v", c.target.Path, timeout)
+	progress := func() uint64 { return objects.Progress() + c.files.Progress() }
+	return c.lastStep.Run(c.target.Path, timeout, progress, c.commit)
 }
 
 func (c *Copy) commit() error {
@@ -202,10 +173,10 @@ func (c *Copy) closeObjects() error {
 
 // Close discards the copy, unless Commit has succeeded.
 func (c *Copy) Close() error {
-	c.committing.Wait()
+	abandoned := c.lastStep.Wait()
 	closeErr := c.closeObjects()
 	dir := c.files.Dir
-	if c.abandoned && c.named {
+	if abandoned && c.named {
 		dir = c.finalName() // the original has changed meanwhile
 	}
 	discardErr := c.target.Discard(dir)

@@ -3,10 +3,7 @@ package relocate
 import (
 	"log/slog"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store/diskstore"
@@ -58,29 +55,4 @@ func TestCopyHasLateWrites(t *testing.T) {
 		}
 	}
 	must(t, moved.Close())
-}
-
-func TestCommitGivesUpOnHungTarget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		move := New(t.TempDir(), nil /* replica */, &datadir.Dir{Path: t.TempDir()})
-
-		var steps atomic.Uint64
-		slow := func() error {
-			for range 10 {
-				time.Sleep(time.Second)
-				steps.Add(1)
-			}
-			return nil
-		}
-		must(t, move.unlessHung(slow, 2*time.Second, steps.Load))
-
-		began := time.Now()
-		thaw := make(chan error)
-		err := move.unlessHung(func() error { return <-thaw }, 2*time.Second, steps.Load)
-		if waited := time.Since(began); err == nil || waited > 2*time.Second {
-			t.Errorf("a hung step: got %v after %v, want an error within 2 s", err, waited)
-		}
-		close(thaw)
-		must(t, move.Close())
-	})
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -518,7 +519,9 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			used = max(used, bytes)
 		}
 		return used < 36<<20
-	}, func() string { return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36", used>>20) })
+	}, func() string {
+		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36:\n%s", used>>20, largeFiles(c))
+	})
 
 	// One compaction may have freed it all, and each replica measures its disk once a second.
 	nodetest.Await(t, func() bool {
@@ -531,6 +534,25 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for i, g := range gluttons[:3] {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
+}
+
+// largeFiles lists the files of the nodes' copies that take more than 256 KiB.
+func largeFiles(c *nodetest.Cluster) string {
+	var list strings.Builder
+	describe := func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() && nodetest.Usage(path) > 256<<10 {
+			fmt.Fprintf(&list, "%6d KiB %s\n", nodetest.Usage(path)>>10, path)
+		}
+		return nil
+	}
+
+	for _, n := range c.Nodes {
+		_ = filepath.WalkDir(filepath.Join(n.Dir, datadir.Volumes), describe) // describe returns no error
+		if n.Fast != "" {
+			_ = filepath.WalkDir(filepath.Join(n.Fast, datadir.FastParts), describe)
+		}
+	}
+	return list.String()
 }
 
 // testLastByte has another program take every byte that becomes free, while clients write.
