@@ -33,8 +33,7 @@ import (
 // A node stores replicas in its data directory and on any number of named disks. The node cannot
 // run without its data directory, but a named disk that fails takes only its own replicas. The disk
 // then stays out of use until an administrator adds it again or restarts the node, because after a
-// failed sync, a later sync may succeed although the data is lost. In a pair, the failure of those
-// replicas stops the node too; see replicas.isFatal.
+// failed sync, a later sync may succeed although the data is lost.
 
 // errDiskUnusable is wrapped by the error of a replica whose disk has failed or is not configured.
 var errDiskUnusable = errors.New("its disk cannot be used")

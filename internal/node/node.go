@@ -575,6 +575,7 @@ func (n *Node) assemble() {
 		Cluster:       n.cluster,
 		Peers:         n.peers,
 		Members:       n.replicas.members,
+		Unusable:      n.replicas.unusable,
 		SetPoweredOff: n.groupController.SetPoweredOff,
 		Note:          n.recordEvent,
 		Pace:          n.pace,

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -160,11 +161,12 @@ func (rs *replicas) saveAndDrop(state *cluster.State, index uint64) error {
 	return rs.dropUnassigned(state, index)
 }
 
-// isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
-// disk fault is fatal, because the other node can continue alone only once this node is down.
+// isFatal reports whether the failure of a volume's replica must stop the process.
 func (rs *replicas) isFatal(disk *dataDisk, err error) bool {
+	// A partner of an earlier release continues alone only once this whole node is down.
+	state := rs.cluster.State()
 	diskFault := volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)
-	if rs.cluster.State().IsPair() && diskFault {
+	if diskFault && state.IsPair() && state.Version < clusterversion.LeavingVolumes {
 		return true
 	}
 
@@ -530,6 +532,13 @@ func (rs *replicas) members() map[uint32]pair.Member {
 		all[id] = member.Raft()
 	}
 	return all
+}
+
+// unusable returns the IDs of the volumes whose member has failed or cannot be opened.
+func (rs *replicas) unusable() []uint32 {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return slices.Sorted(maps.Keys(rs.openErrors))
 }
 
 // lastCopies implements peerapi.OpCopies.

@@ -14,7 +14,7 @@ import (
 
 // FakeFence simulates a node's fencing device in a test that powers machines off itself. It returns
 // the requests that the device receives. A device that hangs never confirms.
-func FakeFence(t *testing.T, n *Node, hangs bool) <-chan string {
+func FakeFence(t testing.TB, n *Node, hangs bool) <-chan string {
 	orders := make(chan string, 16)
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -39,10 +39,15 @@ func FakeFence(t *testing.T, n *Node, hangs bool) <-chan string {
 // device.
 func NewPair(t *testing.T, devicesHang bool) (*Cluster, map[*Node]<-chan string) {
 	c := NewWithVolume(t, Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData}})
+	return c, c.FormPair(devicesHang)
+}
+
+// FormPair gives both nodes a fencing device, and returns the requests that each node sends to it.
+func (c *Cluster) FormPair(devicesHang bool) map[*Node]<-chan string {
 	orders := map[*Node]<-chan string{}
 	for _, n := range c.Nodes {
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.Name, Fence: &config.Fence{Agent: "fence_test"}}})
-		orders[n] = FakeFence(t, n, devicesHang)
+		orders[n] = FakeFence(c.T, n, devicesHang)
 	}
-	return c, orders
+	return orders
 }

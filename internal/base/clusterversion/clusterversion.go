@@ -152,3 +152,7 @@ const OwnSecondPeers = release12
 
 // WholeFailureText shortens a failover group's failure reason between characters.
 const WholeFailureText = release12
+
+// LeavingVolumes lets a node of a pair keep running when one of its disks fails, because the other
+// node can continue alone with just the volumes of that disk.
+const LeavingVolumes = release12

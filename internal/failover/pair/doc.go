@@ -11,7 +11,8 @@
 //   - Before a node continues alone, it destroys the other node's vouchers and waits for
 //     confirmation. A fencing device destroys them by powering off the machine. With a shared disk,
 //     vouchers are valid only while the machine's key stays registered, and only a machine with a
-//     key can remove another key. A node that shuts down cleanly discards its own vouchers.
+//     key can remove another key. A node that shuts down cleanly discards its own vouchers, and
+//     one whose copy of a volume is unusable confirms that it has none for that volume.
 //   - A confirmation is valid only if the node has issued no voucher since it gave the fencing
 //     order.
 //

@@ -41,6 +41,9 @@ type View struct {
 	Extension time.Duration
 	// Members is keyed by Raft group ID.
 	Members map[uint32]Member
+	// Unusable lists the Raft groups whose member on this node has failed or cannot be opened, and
+	// is therefore not among Members.
+	Unusable []uint32
 }
 
 const (
@@ -70,6 +73,7 @@ const (
 	LockedOut
 	Left
 	Confirmed
+	LostCopy // in some Raft groups only
 )
 
 // Node is one incarnation of a node of a pair. It is not safe for concurrent use.
@@ -92,6 +96,10 @@ type Node struct {
 	lastContact  time.Duration
 	lastResponse Response
 	lastAskedAt  time.Duration // when the question for lastResponse was sent
+
+	// vouchedAt has the time at which the other node was last given a voucher, and leftAt the
+	// time at which it was last told of an unusable member. Both are keyed by Raft group ID.
+	vouchedAt, leftAt map[uint32]time.Duration
 
 	// lastReportAt is the time of the last report. awakeSince is the start of the current
 	// uninterrupted series of reports.
@@ -128,7 +136,12 @@ func (n *Node) diskIsBlocking() bool {
 
 // New returns a node that has just started. incarnation must be unique.
 func New(incarnation string, now time.Duration) *Node {
-	return &Node{incarnation: incarnation, lastContact: now}
+	return &Node{
+		incarnation: incarnation,
+		lastContact: now,
+		vouchedAt:   map[uint32]time.Duration{},
+		leftAt:      map[uint32]time.Duration{},
+	}
 }
 
 // survey holds the status of a node's members.
@@ -215,18 +228,22 @@ func (n *Node) Answer(view *View, question Question) Response {
 		Unserved:    n.mayFence(view, members) && members.unserved(),
 		Fit:         n.fit(view, members),
 		Vouchers:    map[uint32]core.Voucher{},
+		Unusable:    n.leaveUnusable(view),
 		Alone:       slices.Concat(members.groups[core.PairAlone], members.groups[core.PairWaits]),
 	}
 	for id, status := range members.status {
-		if status.Voucher.Index != 0 {
+		// A voucher would void the other node's notice that it has left the group.
+		if status.Voucher.Index != 0 && !slices.Contains(n.lastResponse.Unusable, id) {
 			response.Vouchers[id] = status.Voucher
+			n.vouchedAt[id] = view.Now
 		}
 	}
 	return response
 }
 
 // HandleResponse processes the response to a question. asked is the time at which the question was
-// sent. It returns Left if this node has continued alone as a result, and otherwise NoReason.
+// sent. It returns Left or LostCopy if this node has continued alone as a result, and otherwise
+// NoReason.
 func (n *Node) HandleResponse(view *View, asked time.Duration, response Response) (reason Reason) {
 	n.lastContact = view.Now
 	n.lastResponse = response
@@ -249,6 +266,10 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 		return NoReason
 	}
 
+	if n.continueIn(view, asked, response.Unusable) {
+		reason = LostCopy
+	}
+
 	// A leave notice may arrive so late that its sender has restarted and received new vouchers.
 	// Such a notice must be ignored.
 	current := response.Incarnation == n.otherIncarnation && asked > n.otherSeenAt
@@ -256,7 +277,8 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 
 	for _, id := range slices.Sorted(maps.Keys(response.Vouchers)) {
 		member := view.Members[id]
-		if member == nil {
+		leftAt, hasLeft := n.leftAt[id]
+		if member == nil || (hasLeft && asked <= leftAt) {
 			continue
 		}
 

@@ -60,3 +60,69 @@ func TestFollowerOfSlowLeaderKeepsGroups(t *testing.T) {
 		}
 	}
 }
+
+// voucherMember records what is done with a member that is ready to continue alone.
+type voucherMember struct {
+	staticMember
+	redeemed, alone bool
+}
+
+func (m *voucherMember) Redeem(core.Voucher) bool {
+	m.redeemed = true
+	return true
+}
+
+func (m *voucherMember) ContinueAlone() bool {
+	m.alone = true
+	return true
+}
+
+// TestUnusableCopy delays the messages with which a node leaves one group. The survivor must not
+// continue alone while the other node can still come to hold one of its vouchers.
+func TestUnusableCopy(t *testing.T) {
+	const volume = 7
+	var now time.Duration
+	viewOf := func(member *voucherMember) *View {
+		now += time.Millisecond
+		view := &View{Now: now, Device: config.Fence{Agent: "fence_x"}, Unusable: []uint32{volume}}
+		if member != nil {
+			view.Members = map[uint32]Member{volume: member}
+		}
+		return view
+	}
+	newMember := func() *voucherMember {
+		status := core.PairStatus{State: core.PairReady, Voucher: core.Voucher{Index: 1}}
+		return &voucherMember{staticMember: staticMember{status: status}}
+	}
+	// ask returns a function that delivers the response to a question.
+	ask := func(from, to *Node, answering *voucherMember) func(*voucherMember) {
+		now += time.Millisecond
+		asked := now
+		response := to.Answer(viewOf(answering), from.Question())
+		return func(receiving *voucherMember) { from.HandleResponse(viewOf(receiving), asked, response) }
+	}
+
+	t.Run("a voucher is under way", func(t *testing.T) {
+		a, b := New("a", now), New("b", now)
+		survivor, reopened := newMember(), newMember()
+
+		deliverVoucher := ask(b, a, survivor)
+		ask(a, b, nil)(survivor)
+		deliverVoucher(reopened)
+		if !survivor.alone || reopened.redeemed {
+			t.Errorf("alone: %t, redeemed: %t; want only the first", survivor.alone, reopened.redeemed)
+		}
+	})
+
+	t.Run("the notice is late", func(t *testing.T) {
+		a, b := New("a", now), New("b", now)
+		survivor, reopened := newMember(), newMember()
+
+		deliverNotice := ask(a, b, nil)
+		ask(b, a, survivor)(reopened)
+		deliverNotice(survivor)
+		if survivor.alone || !reopened.redeemed {
+			t.Errorf("alone: %t, redeemed: %t; want only the second", survivor.alone, reopened.redeemed)
+		}
+	})
+}

@@ -23,6 +23,9 @@ type Response struct {
 	// alone.
 	Vouchers map[uint32]core.Voucher `json:"vouchers,omitempty"`
 	Alone    []uint32                `json:"alone,omitempty"`
+	// Unusable is the responding node's View.Unusable. The node holds no voucher for those groups,
+	// and accepts none that it has asked for until now.
+	Unusable []uint32 `json:"unusable,omitempty"`
 	// Fit means that the node is missing no data and its disk works.
 	Fit bool `json:"fit,omitempty"`
 	// Leaving means that the node is shutting down and will not continue alone in this incarnation.

@@ -34,6 +34,9 @@ type Config struct {
 	Peers   Peers
 	// Members returns this node's members of all Raft groups, keyed by group ID.
 	Members func() map[uint32]pair.Member
+	// Unusable returns the IDs of the volumes whose member on this node has failed or cannot be
+	// opened.
+	Unusable func() []uint32
 	// SetPoweredOff is called with the number of the other node once that node has been powered
 	// off, and with 0 when contact resumes.
 	SetPoweredOff func(node uint64)
@@ -129,6 +132,7 @@ func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View 
 		return view
 	}
 
+	view.Unusable = c.cfg.Unusable()
 	view.FencesFirst = state.FirstFencer() == c.cfg.Self
 	view.Devices = devicesOf(state)
 	view.Device = other.Fence
@@ -168,6 +172,10 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 		c.cfg.SetPoweredOff(other.Number)
 	}
 	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[reason])
+	if reason == pair.LostCopy {
+		text = fmt.Sprintf("is continuing alone with %s: node %s cannot use its copy",
+			describeGroups(state, status.Alone), other.Name)
+	}
 	c.cfg.Log.Warn("this node " + text)
 	c.cfg.Note(event.Event{Kind: event.Node, Severity: event.Warning, Node: c.cfg.Name, Text: text})
 }

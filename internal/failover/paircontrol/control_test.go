@@ -34,12 +34,13 @@ func TestDecisionHangs(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			failed := make(chan error, 1)
 			c := New(Config{
-				Self:    1,
-				Clock:   newClock(),
-				Cluster: twoNodes{},
-				Members: func() map[uint32]pair.Member { return nil },
-				Mute:    func() {},
-				Fail:    func(err error) { failed <- err },
+				Self:     1,
+				Clock:    newClock(),
+				Cluster:  twoNodes{},
+				Members:  func() map[uint32]pair.Member { return nil },
+				Unusable: func() []uint32 { return nil },
+				Mute:     func() {},
+				Fail:     func(err error) { failed <- err },
 			})
 
 			c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, v.Now, pair.Response{Fit: fit}) })

@@ -76,6 +76,7 @@ func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 	env.Controller = New(Config{
 		Self: 1, Name: "a", Cluster: env, Peers: env, Clock: newClock(), Log: slog.New(slog.DiscardHandler),
 		Members:       func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: env} },
+		Unusable:      func() []uint32 { return nil },
 		SetPoweredOff: func(node uint64) { env.record(fmt.Sprint("off ", node)) },
 		Mute:          sync.OnceFunc(func() { env.record("mute") }),
 		Fail:          func(error) { env.record("fail") },

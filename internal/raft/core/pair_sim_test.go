@@ -81,6 +81,8 @@ type machine struct {
 	// These fields last as long as the node's process. node is nil while the process is down.
 	node    *pair.Node
 	leaving bool
+	// closed is the time at which the volume's member can be opened again, or 0 if it is open.
+	closed  time.Duration
 	arbiter failover.Arbiter
 	term    uint64
 
@@ -187,6 +189,12 @@ func (w *world) view(host *machine) *pair.View {
 		members[0] = fixedLeaseMember{host.members[0]}
 	}
 
+	var unusable []uint32
+	if host.closed != 0 {
+		delete(members, 1)
+		unusable = []uint32{1}
+	}
+
 	return &pair.View{
 		Now:         w.now,
 		Device:      w.device,
@@ -194,12 +202,14 @@ func (w *world) view(host *machine) *pair.View {
 		GroupLease:  w.state.State().BaseLease(),
 		FencesFirst: host.id == 2 || bothFirst,
 		Members:     members,
+		Unusable:    unusable,
 	}
 }
 
 func (w *world) kill(host *machine) {
 	host.node = nil
 	host.leaving = false
+	host.closed = 0
 	host.term = 0
 	host.paused = 0
 	host.down = max(host.down, w.now+w.upTo(10*time.Second))
@@ -224,7 +234,7 @@ func (w *world) trouble() {
 	host := w.machines[w.rng.IntN(2)]
 	duration := w.upTo(40 * time.Second)
 
-	switch kind := w.rng.IntN(11); {
+	switch kind := w.rng.IntN(13); {
 	case kind == 0:
 		w.powerOff(host)
 	case kind == 1:
@@ -269,6 +279,8 @@ func (w *world) trouble() {
 		})
 	case kind == 7:
 		w.leave(host)
+	case kind >= 11:
+		w.closeCopy(host, w.upTo(3*time.Second))
 	default:
 		// An administrator turns the other machine off, and confirms that a little later.
 		w.powerOff(host.other)
@@ -282,6 +294,13 @@ func (w *world) trouble() {
 			}
 		})
 	}
+}
+
+// closeCopy makes a machine's copy of the volume unusable for a while.
+func (w *world) closeCopy(host *machine, duration time.Duration) {
+	w.note(host, "cannot use its copy for", duration)
+	host.closed = w.now + duration
+	host.members[1].Crash()
 }
 
 func (w *world) leave(host *machine) {
@@ -458,6 +477,11 @@ func (w *world) iteration(host *machine) {
 		}
 	}
 
+	if host.closed != 0 && host.closed <= w.now {
+		host.closed = 0
+		host.members[1].Start()
+	}
+
 	mute := host.mute > w.now || host.leaving || host.other.leaving
 	for _, member := range host.members {
 		member.Hang(host.hung > w.now)
@@ -578,6 +602,13 @@ func (w *world) history() (found finding) {
 	host.other.hung = 0
 	w.await("the disk is back", time.Minute, whole)
 
+	w.closeCopy(host.other, time.Hour)
+	w.await("one serves without the other's copy", 10*time.Second, func() bool {
+		return host.members[1].ServingTerm() != 0 && host.members[1].PairStatus().State == core.PairAlone
+	})
+	host.other.closed = w.now
+	w.await("the copy is back", time.Minute, whole)
+
 	host = w.machines[w.rng.IntN(2)]
 	w.run(5 * time.Second)
 	w.starve()
@@ -624,8 +655,8 @@ func TestPairSimulation(t *testing.T) {
 	}
 
 	t.Log("went on alone, by reason:", went)
-	if len(went) < int(pair.Confirmed) {
-		t.Errorf("%d reasons to go on alone have come up, want all %d", len(went), int(pair.Confirmed))
+	if len(went) < int(pair.LostCopy) {
+		t.Errorf("%d reasons to go on alone have come up, want all %d", len(went), int(pair.LostCopy))
 	}
 }
 
@@ -633,7 +664,7 @@ func TestPairSimulation(t *testing.T) {
 func TestPairMutationsAreFound(t *testing.T) {
 	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice|is kept")
 	// Each search starts at a seed that was known to succeed, which only saves time.
-	firstSeeds := map[mutation]uint64{unconfirmed: 1, justBooted: 4, forgetsLoss: 5, keepsKeyless: 7, keepsEarly: 25}
+	firstSeeds := map[mutation]uint64{unconfirmed: 4, justBooted: 4, forgetsLoss: 7, keepsKeyless: 7, keepsEarly: 67}
 	for mutation, first := range firstSeeds {
 		t.Run(string(mutation), func(t *testing.T) {
 			for seed := first; seed < first+100; seed++ {

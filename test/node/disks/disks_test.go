@@ -239,6 +239,61 @@ func TestUnmountedDisk(t *testing.T) {
 	})
 }
 
+// TestFailedDiskInPair takes a named disk from one node of a pair. That node still responds, so the
+// other cannot wait for its fencing.
+func TestFailedDiskInPair(t *testing.T) {
+	unmount := func(c *nodetest.Cluster, n *nodetest.Node) {
+		c.Must(os.Remove(filepath.Join(fast(n), datadir.DiskMark)))
+	}
+	for name, lose := range map[string]func(*nodetest.Cluster) *nodetest.Node{
+		"of the leader": func(c *nodetest.Cluster) *nodetest.Node {
+			leader := c.Leader()
+			unmount(c, leader)
+			return leader
+		},
+		"during a quick restart": func(c *nodetest.Cluster) *nodetest.Node {
+			follower := c.Other(c.Leader())
+			c.Kill(follower)
+			unmount(c, follower)
+			c.Start(follower)
+			return follower
+		},
+	} {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			options := nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}
+			c := newFastCluster(t, options, "a", "b")
+			orders := c.FormPair(false /* devicesHang */)
+			mounted := c.Mount("4.1", "/data")
+			c.MustWrite(mounted, "before", []byte("kept"))
+			c.AwaitStatus(c.Nodes[0], nodetest.NoRisk)
+
+			affected := lose(c)
+			awaitFailedDisk(c, "mounted")
+			c.MustWrite(mounted, "after", []byte("kept"))
+			c.AwaitEvent("is continuing alone with volume v")
+			status := c.AwaitStatus(affected, func(s *api.Status) bool { return s.Volumes[0].Serving })
+			if nodetest.NoRisk(&status) {
+				t.Error("the status sees no risk, although the volume has one copy")
+			}
+
+			c.MustStop(affected)
+			c.Must(os.RemoveAll(fast(affected)))
+			c.Must(os.Mkdir(fast(affected), 0o700))
+			c.Must(os.WriteFile(filepath.Join(fast(affected), datadir.NewDisk), nil, 0o600))
+			c.Start(affected)
+			c.AwaitStatus(affected, nodetest.NoRisk)
+			c.ExpectEqualReplicas()
+			if fenced := len(orders[c.Nodes[0]]) + len(orders[c.Nodes[1]]); fenced > 0 {
+				t.Errorf("the nodes have fenced %d times, want never", fenced)
+			}
+
+			c.Kill(c.Other(affected))
+			c.MustRead(mounted, "before", []byte("kept"))
+			c.MustRead(mounted, "after", []byte("kept"))
+		})
+	}
+}
+
 // A copy that was in sync a moment before it lost its files must not pass for slightly behind.
 func TestEmptiedCopyDoesNotCount(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {

@@ -170,10 +170,9 @@ func TestFastPartInPair(t *testing.T) {
 		}
 
 		c.Must(os.Remove(filepath.Join(b.Fast, datadir.DiskMark)))
-		if err := c.AwaitExit(b); err == nil {
-			t.Error("the node has ended without an error, want the failure of its fast part")
-		}
+		awaitFailedDisk(c, "the fast part "+b.Fast)
 		c.MustWrite(c.Mount("4.1", "/data"), "alone", []byte("kept"))
+		c.MustStop(b)
 
 		c.Must(os.RemoveAll(filepath.Join(b.Fast, datadir.FastParts)))
 		c.Must(os.WriteFile(filepath.Join(b.Fast, datadir.NewDisk), nil, 0o600))
