@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/cli/loadgen"
 )
@@ -158,12 +160,12 @@ the browser's warning about the demo's own certificate:
 
 The link works once. For another link, the status, or a mount as root:
 
-  holdfast web --data %s
-  holdfast status --data %[2]s
+  %s web --data %s
+  %[2]s status --data %[3]s
   mount -t nfs -o vers=4.2,port=%s 127.0.0.1:%s /mnt
 
 Data and logs are in %s.
-`, link.URL, cluster.PageNode().Dir, cluster.Port(), demo.Export, dir)
+`, link.URL, ownCommand(), cluster.PageNode().Dir, cluster.Port(), demo.Export, dir)
 	fmt.Fprintf(o.errOut, `
 The users alice (owner) and bob (viewer) have the password %s.
 Clients have deleted a file and a directory in volume %s. Try to restore them:
@@ -264,4 +266,15 @@ func (d *display) end() {
 		fmt.Fprintln(d.o.errOut)
 		d.statusLineShown = false
 	}
+}
+
+// ownCommand returns the word with which another shell can run this program. The demo is often run
+// from a directory of sources, before Holdfast is installed.
+func ownCommand() string {
+	self, selfErr := os.Executable()
+	installed, _ := exec.LookPath("holdfast") // empty if there is none
+	if selfErr != nil || installed == self {
+		return "holdfast"
+	}
+	return shell.Quote(self)
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/storage/datadir"
@@ -91,9 +92,8 @@ func describeUnusable(path string, err error) string {
 	_, fromKernel := errors.AsType[unix.Errno](err)
 	switch {
 	case errors.Is(err, os.ErrPermission):
-		quoted := "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 		return fmt.Sprintf("the node may not write to %s: as root on the node, run `chown %d:%d %s`",
-			path, os.Getuid(), os.Getgid(), quoted)
+			path, os.Getuid(), os.Getgid(), shell.Quote(path))
 	case errors.Is(err, unix.EROFS):
 		return fmt.Sprintf("%s is read-only for the node: check the disk and mount it again, "+
 			"or use `holdfast node disk` on the node, which also adjusts the service's sandbox", path)

@@ -28,6 +28,7 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.replicas.keptFaults(),
 		n.returnedNodes.faults(),
 		n.addressFaults(),
+		n.movedNodes.faults(),
 		n.lockerFaults(),
 		n.pair.Faults(state),
 		n.groupVolumes.Faults(n.id.Name),

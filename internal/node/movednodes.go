@@ -32,6 +32,8 @@ type movedNodes struct {
 
 	// suggested caches join.Moves.Others, because the status must not wait for a disk.
 	suggested atomic.Pointer[map[uint64]string]
+	// nextOwn caches the peer address that this node will have after its next start.
+	nextOwn atomic.Pointer[string]
 }
 
 // watch searches until ctx is done.
@@ -46,8 +48,10 @@ func (m *movedNodes) watch(ctx context.Context) {
 
 // search tries each suggested address once, and forgets those that are no longer needed.
 func (m *movedNodes) search(ctx context.Context) error {
-	suggested := join.LoadMoves(m.data).Others
+	saved := join.LoadMoves(m.data)
+	suggested := saved.Others
 	m.suggested.Store(&suggested)
+	m.nextOwn.Store(new(saved.AddressOf(m.id)))
 
 	numbers := slices.Collect(maps.Keys(suggested))
 	settled := wait.Each(numbers, func(number uint64) bool { return m.lookFor(ctx, number, suggested[number]) })
@@ -56,7 +60,7 @@ func (m *movedNodes) search(ctx context.Context) error {
 	}
 
 	// After a crash, the node must not start with neither the suggestion nor the record.
-	if saved, err := m.cluster.Checkpoint(ctx); err != nil || saved == 0 {
+	if index, err := m.cluster.Checkpoint(ctx); err != nil || index == 0 {
 		return err
 	}
 	return join.EditMoves(m.data, func(moves *join.Moves) {
@@ -83,6 +87,21 @@ func (m *movedNodes) lookFor(ctx context.Context, number uint64, address string)
 		m.cluster.Changes.Signal() // makes Node.follow tell the transport
 	}
 	return settled
+}
+
+// faults reports an address of this node that awaits its restart.
+func (m *movedNodes) faults() []api.Fault {
+	next := m.nextOwn.Load()
+	if next == nil || *next == m.id.PeerAddress {
+		return nil
+	}
+
+	return []api.Fault{{
+		Kind:    api.FaultNotInEffect,
+		Node:    m.id.Name,
+		Setting: "the peer address " + *next,
+		Detail:  "the node keeps " + m.id.PeerAddress + " until you run `systemctl restart holdfast` there",
+	}}
 }
 
 // describe adds the addresses that the cluster has yet to record to this node's own status.

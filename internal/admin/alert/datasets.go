@@ -2,7 +2,6 @@ package alert
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/dustin/go-humanize"
 
@@ -18,14 +17,6 @@ func eachSummary(check func(*api.VolumeStatus, *api.DatasetSummary, func(finding
 			check(volume, volume.Datasets, found)
 		}
 	})
-}
-
-// shellWord quotes a word of a command that the reader may copy.
-func shellWord(word string) string {
-	if strings.ContainsAny(word, " \t\"'`$&;|<>()*?!#\\{}[]~") {
-		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-	}
-	return word
 }
 
 // quotaAlert describes a quota that is nearly used up. subject names the export, user or group that

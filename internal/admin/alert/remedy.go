@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/shell"
 )
 
 // remedy is a sentence, or a part of one, together with the steps that it asks for. Each phrase is
@@ -132,7 +133,7 @@ func (c command) on(nodes ...string) command {
 func (c command) quoted() string {
 	var words []string
 	for _, word := range c.Command {
-		words = append(words, shellWord(word))
+		words = append(words, shell.Quote(word))
 	}
 	return "`" + strings.Join(words, " ") + "`"
 }

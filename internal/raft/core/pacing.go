@@ -43,6 +43,10 @@ const (
 	holdIntervals = 4
 	minHold       = int64(10 * time.Second)
 	maxHold       = int64(time.Minute)
+	// probation is how long a member that has missed its own ticks holds level 1 without any
+	// confirmation. In a shortage of CPU, the next stall follows at once and is often longer. It
+	// would depose the leader before it could count as the second delay.
+	probation = int64(time.Second)
 	// stepDownAfter is how much longer each level is held than the one above it.
 	stepDownAfter = int64(5 * time.Second)
 )
@@ -62,7 +66,11 @@ func (p *pacing) setFloor(now int64, floor Timing) {
 // onTick takes a late tick as evidence, and lets levels expire.
 func (p *pacing) onTick(now int64) {
 	if p.lastTick != 0 {
-		p.observe(now, time.Duration(now-p.lastTick)-p.floor.Tick)
+		late := time.Duration(now-p.lastTick) - p.floor.Tick
+		p.observe(now, late)
+		if p.isEvidence(late) {
+			p.require(now, p.leaseAt(1), probation)
+		}
 	}
 	p.lastTick = now
 	p.update(now)

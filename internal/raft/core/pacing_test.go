@@ -92,6 +92,26 @@ func TestPacing(t *testing.T) {
 	}
 }
 
+// TestProbation has a member miss its own ticks once.
+func TestProbation(t *testing.T) {
+	const ms = time.Millisecond
+	now := int64(time.Hour)
+	var p pacing
+	p.setFloor(now, adaptiveTiming(20*ms))
+	p.onTick(now)
+
+	now += int64(2000 * ms)
+	p.onTick(now)
+	if p.timing.Lease != 320*ms {
+		t.Errorf("right after the stall, the lease is %v, want 320ms", p.timing.Lease)
+	}
+
+	p.update(now + probation)
+	if p.timing.Lease != 160*ms {
+		t.Errorf("after the probation, the lease is %v, want 160ms", p.timing.Lease)
+	}
+}
+
 // TestRecurringPauses pauses members for a second every three seconds. The group must settle on a
 // leader, and return to its floor afterward.
 func TestRecurringPauses(t *testing.T) {

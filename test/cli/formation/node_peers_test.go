@@ -275,6 +275,22 @@ func TestFormAfterMove(t *testing.T) {
 	})
 }
 
+// TestAddressAwaitsRestart saves a new address for a node that is not restarted.
+func TestAddressAwaitsRestart(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.New(t, nodetest.Options{})
+		node := c.Nodes[1]
+		c.Must(join.EditMoves(node.Dir, func(moves *join.Moves) {
+			moves.Own = "10.0.0.51:7420"
+			moves.OwnBefore = node.Peer
+		}))
+
+		c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool {
+			return strings.Contains(strings.Join(s.Warnings(), "\n"), "address 10.0.0.51:7420 is not in effect")
+		})
+	})
+}
+
 // TestRenumberWhileServing gives each node a new address, and kills the leader as soon as the
 // cluster has recorded it.
 func TestRenumberWhileServing(t *testing.T) {
