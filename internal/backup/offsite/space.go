@@ -62,13 +62,13 @@ func (js *Jobs) yieldSpace() {
 	}
 }
 
-// backingUp reports whether any backup job is running an operation.
+// backingUp reports whether any backup job is running, or has an attempt to resume.
 func (js *Jobs) backingUp() bool {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
 	for _, backup := range js.backups {
-		if len(backup.turn) > 0 {
+		if len(backup.turn) > 0 || backup.state(noAgeLimit).Error != "" {
 			return true
 		}
 	}

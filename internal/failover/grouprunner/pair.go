@@ -152,6 +152,9 @@ func (p *pairFencer) step(ctx context.Context) {
 			report.Disk, err = withTimeout(ctx, fenceActionTimeout, func(ctx context.Context) (pair.Disk, error) {
 				return p.runner.disks.register(ctx, p.device.Disk())
 			})
+			if err == nil {
+				report.Checked = order.Check
+			}
 			return err
 		})
 	}

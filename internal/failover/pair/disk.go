@@ -23,7 +23,7 @@ func (n *Node) fit(view *View, members *survey) bool {
 			return false
 		}
 	}
-	return n.mayFence(view, members)
+	return len(view.unusable()) == 0 && n.mayFence(view, members)
 }
 
 // updateBlocking records in n.blockingSince since when this node has been blocking the pair: its

@@ -100,6 +100,10 @@ type Node struct {
 	// vouchedAt has the time at which the other node was last given a voucher, and leftAt the
 	// time at which it was last told of an unusable member. Both are keyed by Raft group ID.
 	vouchedAt, leftAt map[uint32]time.Duration
+	// unchecked is the notice that waits for a check of the shared disk, and checksIssued counts
+	// those checks.
+	unchecked    notice
+	checksIssued int
 
 	// lastReportAt is the time of the last report. awakeSince is the start of the current
 	// uninterrupted series of reports.
@@ -203,6 +207,7 @@ func (n *Node) poll(view *View) *survey {
 func (n *Node) dropVouchers(view *View) {
 	n.vouchersResetAt = view.Now
 	n.orderID = ""
+	n.unchecked = notice{}
 	for _, member := range view.Members {
 		member.RevokeVouchers()
 	}
@@ -266,7 +271,7 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 		return NoReason
 	}
 
-	if n.continueIn(view, asked, response.Unusable) {
+	if n.handleNotice(view, members, notice{groups: response.Unusable, asked: asked}) {
 		reason = LostCopy
 	}
 
@@ -317,10 +322,16 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	n.problem = report.Problem
 
 	members := n.poll(view)
+	if n.handleCheck(view, report) {
+		reason = LostCopy
+		members = n.poll(view)
+	}
+
 	order.Device = view.Device
+	order.Check = n.unchecked.check
 	if !n.mayFence(view, members) {
 		n.orderID = ""
-		return order, NoReason
+		return order, reason
 	}
 
 	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
@@ -353,7 +364,7 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	order.Fence = n.orderID
 	// If the other machine is off but this node has not continued alone, this node would fence it
 	// again while it boots.
-	order.StayOff = report.Off && reason == NoReason
+	order.StayOff = report.Off && (reason == NoReason || reason == LostCopy)
 	return order, reason
 }
 
@@ -390,7 +401,7 @@ func fencingDelay(view *View, members *survey, off bool) time.Duration {
 	lowPriority := func(id uint32) bool { return members.status[id].LowPriority }
 	var turns time.Duration
 	switch {
-	case len(members.groups[core.PairBehind]) > 0:
+	case len(members.groups[core.PairBehind]) > 0 || len(view.unusable()) > 0:
 		turns = 4
 	case slices.ContainsFunc(members.groups[core.PairReady], lowPriority):
 		turns = 2
@@ -460,6 +471,9 @@ type Status struct {
 	// Behind, Alone and Waits list the Raft groups whose local member is in that pair state. Split
 	// lists the groups in which both nodes have continued alone.
 	Behind, Alone, Waits, Split []uint32
+	// Unusable lists the groups in which this node has no usable member. Stranded lists those of
+	// Behind in which the other node has none, and so cannot issue the missing voucher.
+	Unusable, Stranded []uint32
 	// Lost means that the other node is not responding. Off means that it has been powered off
 	// since the last contact.
 	Lost, Off bool
@@ -487,6 +501,7 @@ func (n *Node) Status(view *View) Status {
 		Behind:   members.groups[core.PairBehind],
 		Alone:    members.groups[core.PairAlone],
 		Waits:    members.groups[core.PairWaits],
+		Unusable: view.unusable(),
 		Lost:     members.silentFor > view.silenceLimit(),
 		Off:      n.otherIsOff(),
 		Problem:  n.problem,
@@ -500,6 +515,11 @@ func (n *Node) Status(view *View) Status {
 		status.FencingFor = members.silentFor
 	}
 	if !status.Lost {
+		for _, id := range status.Behind {
+			if slices.Contains(n.lastResponse.Unusable, id) {
+				status.Stranded = append(status.Stranded, id)
+			}
+		}
 		for _, id := range slices.Concat(status.Alone, status.Waits) {
 			if slices.Contains(n.lastResponse.Alone, id) {
 				status.Split = append(status.Split, id)

@@ -61,6 +61,19 @@ func TestFollowerOfSlowLeaderKeepsGroups(t *testing.T) {
 	}
 }
 
+// TestNodeWithoutCopyFencesLate lets the node with the only usable copy win a fencing race.
+func TestNodeWithoutCopyFencesLate(t *testing.T) {
+	members := &survey{}
+	favored := &View{Device: config.Fence{Agent: "fence_x"}, FencesFirst: true, Unusable: []uint32{7}}
+	other := &View{Device: config.Fence{Agent: "fence_x"}}
+
+	without := fencingDelay(favored, members, false /* off */)
+	with := fencingDelay(other, members, false /* off */)
+	if without < with+powerDelay {
+		t.Errorf("the node without the copy waits %v, and the other %v; want a head start for that one", without, with)
+	}
+}
+
 // voucherMember records what is done with a member that is ready to continue alone.
 type voucherMember struct {
 	staticMember

@@ -47,6 +47,8 @@ type Report struct {
 	// Problem explains why the device's last action failed.
 	Problem string `json:"problem,omitempty"`
 	Disk    Disk   `json:"disk,omitzero"`
+	// Checked is the Order.Check that was in force when the last successful check of Disk began.
+	Checked string `json:"checked,omitempty"`
 }
 
 // Disk is a machine's view of the shared disk. Key is the machine's own SCSI reservation key, and
@@ -65,6 +67,8 @@ type Order struct {
 	// Fence, if set, is the ID of an order to fence the other machine. Each order must be executed
 	// only once, and only while the reported Disk.Registration is still valid.
 	Fence string `json:"fence,omitempty"`
+	// Check, if set, identifies a request to check this machine's key on the shared disk again.
+	Check string `json:"check,omitempty"`
 	// StayOff means that the other machine must not be powered on yet, because this node would
 	// fence it again while it boots. This happens if a slow device acts after the two nodes have
 	// regained contact.

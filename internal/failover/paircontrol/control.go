@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -312,7 +313,9 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 		return api.OffResult{}, api.Errorf(http.StatusConflict,
 			"%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
 	}
-	return api.OffResult{Alone: c.cfg.Name, Behind: volumeNames(state, c.status.Load().Behind)}, nil
+	status := c.status.Load()
+	notServed := volumeNames(state, slices.Concat(status.Behind, status.Unusable))
+	return api.OffResult{Alone: c.cfg.Name, Behind: notServed}, nil
 }
 
 // Leave lets the other node continue alone without fencing this node, which is shutting down.

@@ -21,10 +21,13 @@ func (c *Controller) Faults(state *cluster.State) []api.Fault {
 	fault := func(kind api.FaultKind, detail string) []api.Fault {
 		return []api.Fault{{Kind: kind, Node: c.cfg.Name, Peer: other.Name, Detail: detail}}
 	}
+	// A node that was alone with only some volumes cannot resume them without the cluster's state.
+	lacksCluster := state.IsPair() && status.Lost && slices.Contains(status.Behind, cluster.OwnGroup)
+
 	switch {
 	case len(status.Split) > 0:
 		return fault(api.FaultPairSplit, "")
-	case len(status.Waits) > 0:
+	case len(status.Waits) > 0 && !lacksCluster:
 		return fault(api.FaultPairWaits, "")
 	case !state.IsPair():
 		return nil
@@ -46,6 +49,9 @@ func (c *Controller) Faults(state *cluster.State) []api.Fault {
 		}
 	case status.Problem != "":
 		return fault(api.FaultPairUnready, status.Problem)
+	case len(status.Stranded) > 0:
+		return fault(api.FaultPairUnready, "it cannot tell whether its copy of "+describeGroups(state, status.Stranded)+
+			" is current while node "+other.Name+" cannot use its own")
 	case len(status.Behind) > 0:
 		return fault(api.FaultPairUnready, "it has not caught up with "+describeGroups(state, status.Behind))
 	}

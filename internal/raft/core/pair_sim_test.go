@@ -92,6 +92,10 @@ type machine struct {
 	runs    bool
 	report  pair.Report
 	fencing bool
+	check   string // the last pair.Order.Check
+
+	// runnerStopped means that nothing operates the fencing device, or checks the key.
+	runnerStopped bool
 
 	key bool // on the shared disk
 }
@@ -355,11 +359,16 @@ func (w *world) register(host *machine) {
 		}
 	}
 	host.key = true
+	host.report.Checked = host.check
 }
 
 // work operates a machine's fencing device. A command sent to a power switch takes effect even if
 // the sender is off by then.
 func (w *world) work(host *machine) {
+	if host.runnerStopped {
+		return
+	}
+
 	power := w.device.PowersOff()
 	staysKeyless := w.mutation == keepsKeyless && host.mute > w.now
 	checksKey := !power && !host.fencing && w.rng.IntN(10) == 0
@@ -369,6 +378,7 @@ func (w *world) work(host *machine) {
 
 	orders, why := host.node.HandleReport(w.view(host), host.report)
 	w.wentOn(host, why)
+	host.check = orders.Check
 	host.report.Off = host.report.Off && (orders.StayOff || host.fencing)
 	mayKeep := power || host.key || w.mutation == keepsKeyless
 	if orders.Keep > 0 && mayKeep {
@@ -603,7 +613,7 @@ func (w *world) history() (found finding) {
 	w.await("the disk is back", time.Minute, whole)
 
 	w.closeCopy(host.other, time.Hour)
-	w.await("one serves without the other's copy", 10*time.Second, func() bool {
+	w.await("one serves without the other's copy", 30*time.Second, func() bool {
 		return host.members[1].ServingTerm() != 0 && host.members[1].PairStatus().State == core.PairAlone
 	})
 	host.other.closed = w.now
@@ -675,6 +685,34 @@ func TestPairMutationsAreFound(t *testing.T) {
 			}
 			t.Error("none of 100 seeds found the mutation")
 		})
+	}
+}
+
+// TestPairLockedOutUnawares has the winner of a fencing race lose its copy, before the loser has
+// noticed that its key is gone. The loser lacks acknowledged writes.
+func TestPairLockedOutUnawares(t *testing.T) {
+	w := newWorld(t, 1 /* seed, for a shared disk */, "")
+	loser, winner := w.machines[0], w.machines[1]
+	w.calm = true
+	w.await("the pair is made", time.Minute, func() bool {
+		return loser.all(core.PairReady) && winner.all(core.PairReady)
+	})
+
+	loser.runnerStopped = true
+	loser.mute = w.now + time.Hour
+	winner.mute = w.now + time.Hour
+	w.await("one is alone", time.Minute, func() bool { return winner.all(core.PairAlone) })
+	w.run(5 * time.Second)
+
+	w.closeCopy(winner, time.Hour)
+	loser.mute = 0
+	winner.mute = 0
+	for _, stopped := range []bool{true, false} {
+		loser.runnerStopped = stopped
+		w.run(20 * time.Second)
+		if state := loser.members[1].PairStatus().State; state == core.PairAlone {
+			t.Fatalf("the machine that was locked out has continued alone (runner stopped: %t)", stopped)
+		}
 	}
 }
 

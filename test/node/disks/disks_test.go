@@ -294,6 +294,58 @@ func TestFailedDiskInPair(t *testing.T) {
 	}
 }
 
+// TestPairStartsWithoutDisk has both nodes of a pair lose power, and a disk stay away. The other
+// copy may be outdated, for all that its node knows.
+func TestPairStartsWithoutDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		options := nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}
+		c := newFastCluster(t, options, "a", "b")
+		c.FormPair(false /* devicesHang */)
+		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("kept"))
+		c.AwaitStatus(c.Nodes[0], nodetest.NoRisk)
+
+		for _, n := range c.Nodes {
+			c.Kill(n)
+		}
+		c.Must(os.Remove(filepath.Join(fast(c.Nodes[1]), datadir.DiskMark)))
+		for _, n := range c.Nodes {
+			c.Start(n)
+		}
+
+		status := c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool {
+			return strings.Contains(strings.Join(s.Warnings(), "\n"), "cannot tell whether its copy of volume v")
+		})
+		t.Log(strings.Join(status.Warnings(), "\n"))
+		if status.Volumes[0].Serving {
+			t.Error("the volume is served from a copy that may be outdated")
+		}
+	})
+}
+
+// TestPairSurvivorRestarts has a node restart by itself after it was alone with one volume.
+func TestPairSurvivorRestarts(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		options := nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData}}
+		c := newFastCluster(t, options, "a", "b")
+		c.FormPair(false /* devicesHang */)
+		survivor, other := c.Nodes[0], c.Nodes[1]
+		mounted := c.Mount("4.1", "/data")
+		c.AwaitStatus(survivor, nodetest.NoRisk)
+
+		c.Must(os.Remove(filepath.Join(fast(other), datadir.DiskMark)))
+		c.AwaitEvent("is continuing alone with volume v")
+		c.MustWrite(mounted, "f", []byte("kept"))
+
+		c.Kill(survivor)
+		c.Kill(other)
+		c.Start(survivor)
+		awaitAlertText(c, "pair-behind", "")
+
+		c.Start(other)
+		c.MustRead(mounted, "f", []byte("kept"))
+	})
+}
+
 // A copy that was in sync a moment before it lost its files must not pass for slightly behind.
 func TestEmptiedCopyDoesNotCount(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
