@@ -283,7 +283,8 @@ type DatasetSummary struct {
 	Unscheduled []ExportTrouble `json:"unscheduled,omitempty"`
 	// CopyingFrom is the old server, while a pass of `holdfast switch copy` is running.
 	CopyingFrom string `json:"copying_from,omitempty"`
-	// Reclaim names snapshots whose deletion ends the alert about space, if there are both.
+	// Reclaim names snapshots whose deletion ends the alert about space, or else eases the
+	// shortage.
 	Reclaim *Reclaim `json:"reclaim,omitempty"`
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -13,6 +14,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/disklist"
@@ -189,8 +191,9 @@ func (a diskAPI) checkLasts(_ context.Context, change peerapi.DiskChange) error 
 			configured.File())
 	}
 	if change.Dir != configured.DiskDir(name) && a.node.state().Version < clusterversion.DiskOverrides {
+		command := fmt.Sprintf("holdfast node disk %s %s %s", change.Action, name, shell.Quote(change.Dir))
 		return diskConflict("release 1.0 would not know of this change: finalize the upgrade first, "+
-			"or run `holdfast node disk %s` on the node", change.Action)
+			"or run `%s` on the node", strings.TrimSpace(command))
 	}
 	if change.Action == api.DiskRemove {
 		return nil

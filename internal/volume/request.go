@@ -82,8 +82,8 @@ type Request struct {
 	LacksSpace bool
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
-	// RefusingExport is set by a Program to an export that has refused the request for its flavor
-	// or transport.
+	// RefusingExport is set by a Program to an export that has refused one of its file handles,
+	// for the client's address, flavor or transport.
 	RefusingExport uint32
 	// MountsReferral is set by the MOUNT program if it has refused a path for being a referral.
 	MountsReferral bool

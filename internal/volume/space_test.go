@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
@@ -364,6 +365,68 @@ func TestOverwritesAtLimits(t *testing.T) {
 			}
 			node.wantData(ino, size, slices.Concat(make([]byte, size), data[size:2*size]))
 		}
+	}
+}
+
+// TestChangesAtSizeLimit changes the attributes and the name of a file that a snapshot has.
+func TestChangesAtSizeLimit(t *testing.T) {
+	node := newSite(t)
+	node.upgrade()
+	node.export("/x")
+	node.ok(node.put("/x/a", 0, noise(1, 100)))
+	node.ok(node.put("/x/b", 0, noise(1, 100)))
+	node.snapshot("/x", "s")
+	node.propose(Entry{Kind: EntryLimit, Payload: LimitPayload(1)}, nil)
+
+	node.ok(node.at("/x/a", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+		return second(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{MtimeNow: true}, true /* canWrite */))
+	}))
+	node.ok(node.at("/x", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+		return tx.Tree.Rename(nil, dir, "b", dir, "c")
+	}))
+}
+
+// TestLargeCopiesSpareFastPart has a snapshot copy large attributes on a full fast part, whose brim
+// the overwrites of all its volumes need.
+func TestLargeCopiesSpareFastPart(t *testing.T) {
+	const files, attributeBytes = 20, 60_000
+	for name, change := range map[string]func(*Tx, *schema.Inode) nfsstatus.Status{
+		"overwrite": func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Write(nil, inode, 0, []byte{1}))
+		},
+		"truncate": func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: new(uint64)}, true /* canWrite */))
+		},
+		"remove an attribute": func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.RemoveXattr(nil, inode, "x"))
+		},
+	} {
+		node := newSite(t)
+		node.upgrade()
+		node.export("/x")
+		node.ok(node.put("/x/table", 0, noise(1, 100_000)))
+		for i := range files {
+			node.ok(node.put(fmt.Sprint("/x/", i), 0, noise(1, 100)))
+			node.ok(node.at(fmt.Sprint("/x/", i), func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+				return second(tx.Tree.SetXattr(nil, inode, "x", noise(2, attributeBytes), namespace.XattrEither))
+			}))
+		}
+		node.snapshot("/x", "s")
+
+		const room = files / 2 * attributeBytes
+		before := node.v.Footprint().Admitted
+		limits := txn.MetadataRoom{Ceiling: before + 1, Brim: before + room}
+		node.room = txn.Room{Full: true, Brim: 1 << 30, Metadata: limits}
+		for i := range files {
+			node.at(fmt.Sprint("/x/", i), change) // some are refused
+		}
+
+		if taken := node.v.Footprint().Admitted - before; taken == 0 || taken > room*3/4+1 {
+			t.Errorf("%s: the copies have taken %d of %d bytes, want some, and a quarter left", name, taken, room)
+		}
+		node.ok(node.at("/x/table", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Write(nil, inode, 0, noise(3, 100)))
+		}))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cluster/config"
 )
 
@@ -294,7 +295,38 @@ func withWaitingWrites(alert finding, volumes ...*api.VolumeStatus) finding {
 			"the volume so far beyond its size that the rest of the disk is kept for the other volumes")
 	}
 	alert.Detail += ". No write is lost, and clients can still remove files"
+	if space.Exhausted {
+		return alert
+	}
+
+	for _, volume := range volumes {
+		alert.Detail = sentences(alert.Detail, snapshotHolders(volume))
+	}
 	return alert
+}
+
+// waitsForSnapshots reports whether writes wait for space only because their blocks are shared.
+func waitsForSnapshots(volume *api.VolumeStatus) bool {
+	return volume.Space.WritesWait && !volume.Space.Exhausted
+}
+
+// snapshotHolders says where to find the snapshots of a volume that a remedy cannot name, or "".
+func snapshotHolders(volume *api.VolumeStatus) string {
+	if volume.Datasets == nil || volume.Datasets.Snapshots == 0 {
+		return ""
+	}
+
+	var text string
+	if volume.Datasets.Reclaim == nil || shortFastPart(volume) != nil {
+		text = "`holdfast snapshot list " + volume.Name + "` shows what the snapshots hold"
+	}
+	for _, mirror := range volume.Mirrors {
+		if !mirror.ReadOnly && mirror.Error != "" {
+			return sentences(text, fmt.Sprintf("The mirror of %s keeps its snapshot until a transfer succeeds, "+
+				"or you run `holdfast mirror remove %s %s`", mirror.Export, volume.Name, shell.Quote(mirror.Export)))
+		}
+	}
+	return text
 }
 
 // sizeRemedy returns the remedy for a volume that is close to its configured size.
@@ -304,8 +336,13 @@ func sizeRemedy(volume *api.VolumeStatus) remedy {
 }
 
 // withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could
-// free at least lacking bytes that way. The alert must already have a remedy.
+// free at least lacking bytes that way, or any while writes wait. The alert must already have a
+// remedy.
 func withReclaim(alert finding, lacking uint64, volumes ...*api.VolumeStatus) finding {
+	if slices.ContainsFunc(volumes, waitsForSnapshots) {
+		lacking = 0
+	}
+
 	snapshots := 0
 	for _, volume := range volumes {
 		if volume.Datasets == nil {

@@ -398,8 +398,8 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 		// This query only adds advice, so its own error is ignored.
 		existing, _ := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: request.To})
 		if len(existing) > 0 && !existing[0].Exported {
-			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add`, "+
-				"or delete it with `holdfast export remove %s %[2]s --delete-data`", err, request.To, name)
+			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add %s %[2]s --client NETWORK:rw`, "+
+				"or delete it with `holdfast export remove %[3]s %[2]s --delete-data`", err, request.To, name)
 		}
 		return api.Change{}, err
 	}
@@ -409,7 +409,8 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 	change, err := w.exportClone(context.WithoutCancel(ctx), &volume.Spec, set)
 	if err != nil {
 		return change, fmt.Errorf(
-			"the clone was made, but is not exported (export it with `holdfast export add %s %s`): %w",
+			"the clone was made, but is not exported (export it with "+
+				"`holdfast export add %s %s --client NETWORK:rw`): %w",
 			name, request.To, err)
 	}
 

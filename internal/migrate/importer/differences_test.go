@@ -90,6 +90,9 @@ order o inf: m:promote fs:start
 			"p.crm": "node a\nprimitive p systemd:p op monitor interval=10s depth=0 op notify interval=0 depth=0 " +
 				"meta migration-threshold=INFINITY failure-timeout=0s multiple-active=stop_start\n" +
 				"property stonith-action=reboot stonith-timeout=1min start-failure-is-fatal=yes"}},
+		{name: "defaults of groups and constraints", files: map[string]string{
+			"p.crm": "node a\nprimitive p systemd:p op notify interval=0 start-delay=0 on-fail=restart " +
+				"record-pending=true\nprimitive q systemd:q\ngroup g p q meta ordered=true collocated=true"}},
 		{name: "not a default of Pacemaker", asks: true, has: "stonith-action=off", files: map[string]string{
 			"p.crm": "node a\nprimitive p systemd:p\nproperty stonith-action=off"}},
 		{name: "a location with a set", has: "nodes: [a, b]", files: map[string]string{

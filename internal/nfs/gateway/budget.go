@@ -24,9 +24,16 @@ type Budget struct {
 	txn.Room
 	// LogEnd is the position (volume.Footprint.Logged) up to which entries may be proposed.
 	LogEnd uint64
-	// OverwriteEnd is the usage from which overwrites wait if they need space, although Room.Brim
-	// would admit them. 0 means no limit.
+	// OverwriteEnd takes the place of Room.Brim for clients, unless it is 0. It is lower, so that a
+	// volume which is beyond its size leaves room to its neighbors.
 	OverwriteEnd uint64
+}
+
+// roomForClients returns the Room for the entry of a client's call.
+func (b *Budget) roomForClients() txn.Room {
+	room := b.Room
+	room.Brim = cmp.Or(b.OverwriteEnd, room.Brim)
+	return room
 }
 
 // Entries of up to smallBytes, such as removals, opens and locks, may go smallAllowance beyond the
@@ -132,9 +139,7 @@ func (g *Gateway) foreseeWrite(req *Request, budget *Budget) volume.WriteOutlook
 		return volume.WriteProceeds
 	}
 
-	room := budget.Room
-	room.Brim = cmp.Or(budget.OverwriteEnd, room.Brim)
-	return g.cfg.Volume.ForeseeWrite(previewer, &req.Request, room)
+	return g.cfg.Volume.ForeseeWrite(previewer, &req.Request, budget.roomForClients())
 }
 
 // ErrLacksSpace is returned by Propose for an overwrite that must wait for space. The caller passes

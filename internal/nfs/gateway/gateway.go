@@ -151,6 +151,9 @@ type Refusal struct {
 	// Path is the path that an NFSv3 client tried to mount. It is "" if no export admits the
 	// client, regardless of the request.
 	Path string
+	// Delisted means that the client has used a file handle of an export that does not list it,
+	// although another export does.
+	Delisted bool
 	// Referral means that Path is a referral, which NFSv3 cannot follow.
 	Referral bool
 	// Unsupported is the unsupported protocol that the client requested, or "" if that is not the
@@ -763,11 +766,12 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 		g.cfg.OnAudit(req.Audit)
 	}
 
-	refusedAsUnprotected := req.RefusingExport != noExport
-	if refusedAsUnprotected {
-		rule, _ := req.ListedRule(req.RefusingExport)
+	if req.RefusingExport != noExport {
+		// If the export lists the client, only the call's flavor or transport is wrong.
+		rule, listed := req.ListedRule(req.RefusingExport)
 		g.reportRefusal(Refusal{
 			Client:      req.Client,
+			Delisted:    !listed,
 			Unprotected: rule,
 			Flavor:      req.Call.Auth.Flavor,
 			Transport:   req.Transport,
@@ -834,7 +838,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		Random:    g.cfg.Clock.Random(),
 		Notes:     req.compound.Notes.Encode(),
 		FormerXID: req.FormerXID,
-		Room:      budget.Room,
+		Room:      budget.roomForClients(),
 		Bulk:      packed,
 		Omitted:   omitted,
 	}

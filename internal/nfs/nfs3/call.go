@@ -149,12 +149,8 @@ func examinesFileSystem(rpcCall *rpc.Call) bool {
 // refuse returns the status for a client without a rule for an export: access denied, or stale if
 // the export is gone.
 func (c *call) refuse(export uint32) status {
-	// If the export lists the client, only the call's flavor or transport is wrong. The gateway
-	// reports that.
-	if _, listed := c.req.ListedRule(export); listed {
-		c.req.RefusingExport = export
-	}
 	if _, exists := c.tx.Handles().Export(export); exists {
+		c.req.RefusingExport = export // the gateway reports that
 		return stAccess
 	}
 	return stStale

@@ -54,6 +54,7 @@ func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
 		return filehandle{}, nfsstatus.ErrStale
 	}
 	if !admitted {
+		c.req.RefusingExport = handle.Export
 		return filehandle{}, nfsstatus.ErrAccess
 	}
 

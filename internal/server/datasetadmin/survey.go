@@ -22,7 +22,7 @@ type findings struct {
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas. If lackingBytes is not 0, it also looks for snapshots whose deletion
-// would free that many bytes.
+// would free that many bytes, or else a good part of them.
 func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lackingBytes uint64) (findings, error) {
 	all, err := vol.DatasetsIn("/")
 	if err != nil {
@@ -44,8 +44,13 @@ func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lackingByt
 		}
 	}
 
-	if lackingBytes > 0 {
-		found.Reclaim, err = findReclaim(ctx, vol, all, lackingBytes)
+	// Snapshots that free less are worth naming too, because writes may be waiting for them.
+	const leastWorthNaming = 1 << 20
+	for wanted := lackingBytes; wanted > 0; wanted /= 4 {
+		found.Reclaim, err = findReclaim(ctx, vol, all, wanted)
+		if found.Reclaim != nil || err != nil || wanted < leastWorthNaming {
+			break
+		}
 	}
 	return found, err
 }

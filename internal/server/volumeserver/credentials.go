@@ -29,6 +29,8 @@ const (
 const (
 	remedyTicket = "their Kerberos tickets are for a key that the volume no longer has. " +
 		"On each, at once, run `systemctl restart rpc-gssd`, and have every user run `kinit`"
+	remedyNoKeytab = "the volume no longer has a keytab. " +
+		"Set one at once, or mount the volume again on each without Kerberos"
 	remedyCertificate = "their TLS certificates are no longer accepted. " +
 		"Give each a new one (`holdfast cert create NAME --nfs`), and run `systemctl restart tlshd` there"
 	remedyTrust = "the volume's TLS certificate has another issuer now, and they cannot reconnect unless " +
@@ -95,6 +97,11 @@ func (u *credentialUse) noteKeytab(keytab *krb5.Keytab) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
+	remedy := remedyTicket
+	if keytab == nil {
+		remedy = remedyNoKeytab
+	}
+
 	kept := map[krb5.KeyID]bool{}
 	for use, expires := range u.tickets {
 		if _, known := kept[use.key]; !known {
@@ -106,7 +113,7 @@ func (u *credentialUse) noteKeytab(keytab *krb5.Keytab) {
 
 		delete(u.tickets, use)
 		if expires.After(time.Now()) {
-			u.withdrawLocked(use.client, remedyTicket)
+			u.withdrawLocked(use.client, remedy)
 		}
 	}
 }

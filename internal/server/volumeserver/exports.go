@@ -113,8 +113,13 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 // missingPaths implements peerapi.OpMissingPaths.
 func (s *Server) missingPaths(ctx context.Context, asked peerapi.Paths) (missing []string, err error) {
 	err = s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
-		missing = slices.DeleteFunc(slices.Clone(asked.Paths), func(path string) bool { return v.InodeAt(path) != 0 })
-		return nil
+		directories, _, err := v.SurveyExports(asked.Paths, nil /* removed */)
+		for _, path := range asked.Paths {
+			if !slices.Contains(directories, path) {
+				missing = append(missing, path)
+			}
+		}
+		return err
 	})
 	return missing, err
 }

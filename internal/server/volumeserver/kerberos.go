@@ -140,10 +140,10 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	case skewed:
 		remedy = "set the clocks (`holdfast doctor`)"
 	case errors.Is(err, gss.ErrNoKeytab):
-		remedy = "if it is to use Kerberos, run `holdfast volume keys set`"
+		remedy = "if it is to use Kerberos, run `holdfast volume keys set " + k.name + " --keytab FILE`"
 	case errors.Is(err, krb5.ErrNoKey):
 		remedy = "its ticket is for a key that the volume lacks: run `systemctl restart rpc-gssd` and `kinit` there, " +
-			"or compare `holdfast volume keys show` with `kvno`"
+			"or compare `holdfast volume keys show " + k.name + "` with `kvno`"
 	case errors.Is(err, krb5.ErrExpired):
 		remedy = "the user needs a new ticket (`kinit`)"
 		refusesMachine = false

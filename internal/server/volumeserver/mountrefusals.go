@@ -70,6 +70,9 @@ func (a *access) noteRefusal(refused gateway.Refusal) {
 		a.credentials.noteRefusal(client, "its mount lacks "+exportfs.Demands(refused.Unprotected)+
 			", which the export demands: mount it again with that", true /* routine */)
 		a.refusals.logUnprotected(a.log, a.exports, &refused)
+	case refused.Delisted:
+		a.credentials.noteRefusal(client, "an export that it has mounted no longer admits its address and port: "+
+			"see `holdfast export list`", false /* routine */)
 	case refused.Referral:
 		a.refusals.logReferral(a.log, &refused)
 	default:

@@ -290,11 +290,12 @@ func (t *transportSecurity) closed(conn *rpc.Conn, err error) {
 		return
 	}
 
+	showKeys := "`holdfast volume keys show " + t.name + "`"
 	t.access.credentials.noteRefusal(conn.RemoteAddr().Addr(), "its TLS handshake fails: check its certificate, "+
-		"and that it trusts the volume's (`holdfast volume keys show`)", true /* routine */)
+		"and that it trusts the volume's ("+showKeys+")", true /* routine */)
 	if t.access.refusals.claimLogLine(refusal{addr: conn.RemoteAddr().Addr(), reason: "TLS"}, time.Now()) {
 		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the "+
-			"name that it mounts (`holdfast volume keys show`)",
+			"name that it mounts ("+showKeys+")",
 			"client", conn.RemoteAddr(), "err", err)
 	}
 }

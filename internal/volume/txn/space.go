@@ -96,7 +96,16 @@ func Within(limit, used, bytes uint64) bool {
 // changing inodes that snapshots will keep. It must precede the change. Removals and truncations
 // call AdmitRemoval or AdmitTrim instead.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
-	return sp.admit(0 /* data */, bytes+sp.versionBytes(changing...))
+	versions := sp.versionBytes(changing...)
+
+	// A change such as a rename takes space only for a snapshot's sake. As for an overwrite, the
+	// volume's size limit does not apply to that.
+	onlyForSnapshots := bytes == 0 && versions > 0 && sp.OverwritesProceed()
+	if onlyForSnapshots && sp.FitsOnDisks(versions) && sp.fitsOnFastParts(versions) && sp.FitsToBrim(versions) {
+		sp.countMetadata(versions)
+		return nfsstatus.OK
+	}
+	return sp.admit(0 /* data */, bytes+versions)
 }
 
 // AdmitData is like Admit for bytes of file data. Checksums and inline content take space on a fast
@@ -139,7 +148,25 @@ func (sp *Space) FitsOverwrite(bytes uint64, inode *schema.Inode) bool {
 	metadata := sp.overwriteMetadata(bytes, inode)
 	return !sp.Room.Exhausted &&
 		Within(sp.Room.Brim, state.Used, bytes+metadata) &&
-		Within(sp.Room.Metadata.Brim, state.Admitted, metadata)
+		Within(sp.metadataBrim(inode), state.Admitted, metadata)
+}
+
+// metadataBrim returns the limit of the fast parts for a change to the given inodes. If snapshots
+// make it copy large attributes, that is halfway between the ceiling and the brim. A few such
+// copies would otherwise take the space that the small changes of all volumes on the disk need.
+func (sp *Space) metadataBrim(changing ...*schema.Inode) uint64 {
+	room := sp.Room.Metadata
+	if !sp.copiesMuch(changing...) || !sp.OverwritesProceed() {
+		return room.Brim
+	}
+
+	ceiling := min(room.Ceiling, room.Brim)
+	return room.Brim - (room.Brim-ceiling)/2
+}
+
+// copiesMuch reports whether snapshots would keep more of the inodes than their inline content.
+func (sp *Space) copiesMuch(changing ...*schema.Inode) bool {
+	return sp.versionBytes(changing...) > (coveredBytes+schema.InlineBytes)*uint64(len(changing))
 }
 
 // overwriteMetadata estimates the records that are added when an overwrite of inode replaces that
@@ -240,7 +267,7 @@ func (sp *Space) FitsOnDisks(bytes uint64) bool {
 // may use a part of the disks' reserve (Room.Brim), and the volume's limit does not apply.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
-	if !sp.FitsToBrim(bytes) {
+	if !sp.FitsToBrim(bytes) || !Within(sp.metadataBrim(changing...), sp.tx.State.Admitted, bytes) {
 		return sp.refuse(bytes, sp.Room.Brim, 0 /* volumeLimit */)
 	}
 
@@ -268,14 +295,20 @@ const removalSlackBytes = 16 << 20
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
 	count := uint64(len(staying))
-	if small := bytes <= (coveredBytes+schema.InlineBytes)*count; small && sp.OverwritesProceed() {
+	if !sp.copiesMuch(staying...) && sp.OverwritesProceed() {
 		return sp.paceCopy(bytes, count)
 	}
 
 	coveredByReserve := bytes <= coveredBytes*count
 	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlackBytes
 	if fast := sp.Room.Metadata; fast.Limited() {
-		fitsInSlack = fitsInSlack && sp.tx.State.Admitted+bytes <= fast.Brim+removalSlackBytes
+		end := fast.Brim + removalSlackBytes
+		if sp.OverwritesProceed() {
+			// The slack must not reach the overwrites of other volumes.
+			middle := sp.metadataBrim(staying...)
+			end = middle + (fast.Brim-middle)/2
+		}
+		fitsInSlack = fitsInSlack && sp.tx.State.Admitted+bytes <= end
 	}
 
 	if coveredByReserve || fitsInSlack {

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/xdr"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -78,6 +79,8 @@ func TestOverwriteWaits(t *testing.T) {
 				t.Errorf("got the alert %s with severity %q, want volume-full with %q",
 					alert.Code, alert.Severity, api.SeverityDown)
 			}
+
+			c.ExpectAlert(c.Nodes[0], "volume-full", "holdfast snapshot delete v /data s")
 
 			applied := func() uint64 {
 				_, volume, err := c.View(c.Nodes[0])
@@ -147,6 +150,7 @@ func TestOverwritesLeaveRoomForNeighbors(t *testing.T) {
 		c := nodetest.NewWithVolume(t, options)
 		neighbor := addNeighbor(c)
 		client := c.Mount("4.1", "/data")
+		c.MustWrite(client, "source", make([]byte, 1<<20))
 		c.MustWrite(client, "table", make([]byte, size))
 		table := openFile(c, client, "table")
 
@@ -169,6 +173,30 @@ func TestOverwritesLeaveRoomForNeighbors(t *testing.T) {
 		if alert := awaitWaitingWrites(c); alert.Code != "size-limit" {
 			t.Errorf("got the alert %s, want size-limit", alert.Code)
 		}
+
+		// A copy that cannot share blocks overwrites too.
+		v4 := client.(*nfsclient.V4)
+		source, _, err := client.Lookup(c.Context(), client.Root(), "source")
+		c.Must(err)
+		target, _, err := client.Lookup(c.Context(), client.Root(), "table")
+		c.Must(err)
+		ctx, cancel := context.WithTimeout(c.Context(), 10*time.Second)
+		defer cancel()
+		err = nil
+		for off := uint64(1); err == nil && off+1<<20 < size; off += 1 << 20 {
+			err = v4.Do(ctx, source, target, opCopy, func(e *xdr.Encoder) {
+				e.Raw(make([]byte, 2*16+8)) // two anonymous stateids, and the offset in the source
+				e.Uint64(off)
+				e.Uint64(1 << 20)
+				e.Bool(true) // consecutive
+				e.Bool(true) // synchronous
+				e.Uint32(0)  // no source servers
+			})
+		}
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("copying over the table: got %v, want it to wait", err)
+		}
+
 		c.MustWrite(neighbor, "new", make([]byte, 2*size))
 	})
 }

@@ -99,26 +99,30 @@ var ignoredSettings = map[string]string{
 
 // ignoredServerSettings is like ignoredSettings, for the blocks NFS_CORE_PARAM and NFSv4.
 var ignoredServerSettings = map[string]string{
-	"grace_period":         reasonGrace,
-	"graceless":            reasonGrace,
-	"recoverybackend":      reasonGrace,
-	"recoveryroot":         reasonGrace,
-	"clustered":            reasonGrace,
-	"lease_lifetime":       "clients learn the lease time from the server",
-	"nb_worker":            "it configures Ganesha itself",
-	"enable_nlm":           reasonPorts,
-	"mnt_port":             reasonPorts,
-	"nlm_port":             reasonPorts,
-	"delegations":          ignoredSettings["delegations"],
-	"minor_versions":       reasonVersions,
-	"rquota_port":          reasonPorts,
-	"only_numeric_owners":  reasonOwners,
-	"allow_numeric_owners": reasonOwners,
-	"enable_rquota":        "Holdfast always answers queries about quotas",
-	"fsid_device":          "each volume has its own ID, which is the same on all nodes",
+	"grace_period":           reasonGrace,
+	"graceless":              reasonGrace,
+	"recoverybackend":        reasonGrace,
+	"recoveryroot":           reasonGrace,
+	"clustered":              reasonGrace,
+	"lease_lifetime":         "clients learn the lease time from the server",
+	"nb_worker":              reasonInternal,
+	"plugins_dir":            reasonInternal,
+	"enable_nfs_stats":       reasonInternal,
+	"manage_gids_expiration": reasonInternal,
+	"enable_nlm":             reasonPorts,
+	"mnt_port":               reasonPorts,
+	"nlm_port":               reasonPorts,
+	"delegations":            ignoredSettings["delegations"],
+	"minor_versions":         reasonVersions,
+	"rquota_port":            reasonPorts,
+	"only_numeric_owners":    reasonOwners,
+	"allow_numeric_owners":   reasonOwners,
+	"enable_rquota":          "Holdfast always answers queries about quotas",
+	"fsid_device":            "each volume has its own ID, which is the same on all nodes",
 }
 
 const (
+	reasonInternal = "it configures Ganesha itself"
 	reasonVersions = "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"
 	reasonOwners   = "owners are numbers, except for clients with Kerberos; see `owner_domain`"
 	reasonSizes    = "clients and nodes negotiate the sizes"
@@ -157,6 +161,10 @@ func (r *reader) checkValues(section *block) {
 			if !setting.Bool(true) {
 				setting.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be " +
 					"lost; compare `nfs4_getfacl -R` on both servers")
+			}
+		case "bind_addr":
+			if hasOnly(setting, "0.0.0.0", "::") {
+				setting.Omit("a volume has an address of its own")
 			}
 		case "security_label", "enable_udp":
 			setting.Omit("Holdfast does not have this feature")

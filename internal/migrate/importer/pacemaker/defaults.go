@@ -78,6 +78,11 @@ var metaDefaults = defaults{
 	"requires":              "quorum fencing", // it depends on stonith-enabled
 }
 
+var groupDefaults = defaults{
+	"ordered":    "true",
+	"collocated": "true",
+}
+
 var cloneDefaults = defaults{
 	"globally-unique": "false",
 	"ordered":         "false",
@@ -88,6 +93,7 @@ var operationDefaults = defaults{
 	"enabled":         "true",
 	"depth":           "0",
 	"OCF_CHECK_LEVEL": "0",
+	"start-delay":     "0 0s",
 }
 
 var fenceDefaults = defaults{

@@ -161,6 +161,8 @@ func (t *translation) applySet(set *set) {
 	if set.isClone {
 		onlyDRBD := !slices.ContainsFunc(all, func(index int) bool { return t.units[index].kind != "drbd" })
 		checkCloneMeta(set.meta, onlyDRBD)
+	} else {
+		groupDefaults.claim(set.meta)
 	}
 }
 
@@ -219,6 +221,7 @@ func booleanWord(text string) string {
 func (t *translation) colocate(colocation constraint) {
 	units, roles := t.resolve(colocation)
 	claimIfValue(colocation.attrs, "sequential", "true")
+	claimIfValue(colocation.attrs, "influence", "true")
 	switch score, _ := parseScore(colocation.score); {
 	case score == -infinity:
 		colocation.Ask("anti-colocation is not supported; make the groups prefer different nodes")

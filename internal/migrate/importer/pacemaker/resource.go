@@ -173,10 +173,16 @@ func (t *translation) applyOperations(resource *importer.Resource, ops []operati
 	}
 }
 
+// remarks lists the attributes of an operation that do not affect what it does.
+var remarks = map[string]string{"record-pending": reasonInternal, "description": reasonComment}
+
 // omitOperation omits an operation together with its interval and timeout.
 func (t *translation) omitOperation(op operation, why string) {
 	op.Use()
 	operationDefaults.claim(op.attrs)
+	op.attrs.Omit(remarks)
+	claimIfValue(op.attrs, "on-fail", "restart")
+
 	// Parsing the durations claims them, and asks about invalid ones.
 	useDuration(op.attrs.Find("interval"))
 	useDuration(op.attrs.Find("timeout"))
@@ -187,7 +193,7 @@ func (t *translation) omitOperation(op operation, why string) {
 // is empty for the defaults of all operations.
 func checkOperation(name string, attrs importer.Tokens) {
 	operationDefaults.claim(attrs)
-	attrs.Omit(map[string]string{"record-pending": reasonInternal, "description": reasonComment})
+	attrs.Omit(remarks)
 
 	if t := attrs.Find("role"); t != nil && oneOf(t.Value, "master", "slave", "promoted", "unpromoted", "started") {
 		t.Omit("a resource is monitored in all roles, at the shortest of its intervals")
