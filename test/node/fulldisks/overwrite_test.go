@@ -183,11 +183,12 @@ func TestOverwritesLeaveRoomForNeighbors(t *testing.T) {
 		ctx, cancel := context.WithTimeout(c.Context(), 10*time.Second)
 		defer cancel()
 		err = nil
-		for off := uint64(1); err == nil && off+1<<20 < size; off += 1 << 20 {
+		const step = 128 << 10
+		for off := uint64(1); err == nil && off+step < size; off += step {
 			err = v4.Do(ctx, source, target, opCopy, func(e *xdr.Encoder) {
 				e.Raw(make([]byte, 2*16+8)) // two anonymous stateids, and the offset in the source
 				e.Uint64(off)
-				e.Uint64(1 << 20)
+				e.Uint64(step)
 				e.Bool(true) // consecutive
 				e.Bool(true) // synchronous
 				e.Uint32(0)  // no source servers
@@ -196,6 +197,7 @@ func TestOverwritesLeaveRoomForNeighbors(t *testing.T) {
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("copying over the table: got %v, want it to wait", err)
 		}
+		awaitWaitingWrites(c) // and not for a copy that has stopped
 
 		c.MustWrite(neighbor, "new", make([]byte, 2*size))
 	})
