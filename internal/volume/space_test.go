@@ -418,7 +418,7 @@ func TestLargeCopiesSpareFastPart(t *testing.T) {
 		limits := txn.MetadataRoom{Ceiling: before + 1, Brim: before + room}
 		node.room = txn.Room{Full: true, Brim: 1 << 30, Metadata: limits}
 		for i := range files {
-			node.at(fmt.Sprint("/x/", i), change) // some are refused
+			_ = node.at(fmt.Sprint("/x/", i), change) // some are refused
 		}
 
 		if taken := node.v.Footprint().Admitted - before; taken == 0 || taken > room*3/4+1 {
