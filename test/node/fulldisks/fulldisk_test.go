@@ -502,6 +502,10 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		c.Must(g.clean())
 	}
 
+	// An idle copy may keep four log segments of 8 MiB, and 4 MiB of removed small files, which are
+	// not worth a checkpoint. The rest is for the one file and the metadata.
+	const idleMiB = 4*8 + 4 + 3
+
 	var used uint64
 	nodetest.Await(t, func() bool {
 		// This fails until the jobs have let go of their snapshots.
@@ -518,9 +522,10 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			}
 			used = max(used, bytes)
 		}
-		return used < 36<<20
+		return used < idleMiB<<20
 	}, func() string {
-		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36:\n%s", used>>20, largeFiles(c))
+		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than %d:\n%s",
+			used>>20, idleMiB, largeFiles(c))
 	})
 
 	// One compaction may have freed it all, and each replica measures its disk once a second.
