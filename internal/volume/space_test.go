@@ -386,6 +386,23 @@ func TestChangesAtSizeLimit(t *testing.T) {
 	}))
 }
 
+// TestHoleWaits punches a hole into shared blocks when overwrites have used the reserve.
+func TestHoleWaits(t *testing.T) {
+	node := newSite(t)
+	node.upgrade()
+	node.export("/x")
+	node.ok(node.put("/x/f", 0, noise(1, 4*content.BlockBytes)))
+	node.snapshot("/x", "s")
+	node.room = txn.Room{Full: true, Ceiling: 1, Brim: 1}
+
+	status := node.at("/x/f", func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+		return second(tx.Files.Deallocate(nil, inode, content.BlockBytes, content.BlockBytes))
+	})
+	if reported := node.v.TakeOverwriteDelayed(); status != nfsstatus.ErrDelay || !reported {
+		t.Errorf("got %v (reported: %t), want ErrDelay to be reported", status, reported)
+	}
+}
+
 // TestLargeCopiesSpareFastPart has a snapshot copy large attributes on a full fast part, whose brim
 // the overwrites of all its volumes need.
 func TestLargeCopiesSpareFastPart(t *testing.T) {

@@ -171,6 +171,10 @@ func (tx *Tx) foreseeWrite(inode *schema.Inode, off, end uint64) WriteOutlook {
 // yet safe from other volumes (txn.Room.Share), or 0 if there was none since the last call.
 func (v *Volume) TakeWantedBytes() uint64 { return v.base.WantedBytes.Swap(0) }
 
+// TakeOverwriteDelayed reports whether an entry that changes existing data has had to wait for
+// space since the last call.
+func (v *Volume) TakeOverwriteDelayed() bool { return v.base.OverwriteDelayed.Swap(false) }
+
 // Footprint returns the current figures. It never waits for the disk.
 func (v *Volume) Footprint() Footprint {
 	_, state, _ := v.loadStatus()

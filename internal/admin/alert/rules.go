@@ -643,12 +643,12 @@ var rules = []Rule{
 		Remedy: func(_ string, _ *api.Fault) remedy {
 			return other("Restore its access, or stop the programs that use the volume there")
 		},
-		Detail:  "The cause: $detail. After 90 seconds, other clients can take an NFSv4 client's locks",
+		Detail:  "The cause: $detail",
 		Message: "volume V: client X holds locks, but is being refused",
-		Meaning: "the client's Kerberos ticket or TLS certificate is no longer accepted, or no export admits it. " +
-			"It can neither renew nor release its locks. The alert ends a minute after the last refusal",
-		Action: "do what `holdfast explain` says about the cause. If the client is meant to stay out, " +
-			"run `holdfast clients release VOLUME CLIENT`",
+		Meaning: "the client's Kerberos ticket or TLS certificate is no longer accepted, or an export no longer " +
+			"admits it. It cannot release the locks concerned. The alert ends a minute after the last refusal",
+		Action: "do what `holdfast explain` says about the cause. If the client is meant to stay out of " +
+			"all of the volume's exports, run `holdfast clients release VOLUME CLIENT`",
 	},
 	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, DetectedByLeader: true,

@@ -305,19 +305,29 @@ func withWaitingWrites(alert finding, volumes ...*api.VolumeStatus) finding {
 	return alert
 }
 
+// mostReclaimable returns the largest Reclaim.Bytes of the volumes, or 0.
+func mostReclaimable(volumes []*api.VolumeStatus) (bytes uint64) {
+	for _, volume := range volumes {
+		if volume.Datasets != nil && volume.Datasets.Reclaim != nil {
+			bytes = max(bytes, volume.Datasets.Reclaim.Bytes)
+		}
+	}
+	return bytes
+}
+
 // waitsForSnapshots reports whether writes wait for space only because their blocks are shared.
 func waitsForSnapshots(volume *api.VolumeStatus) bool {
 	return volume.Space.WritesWait && !volume.Space.Exhausted
 }
 
-// snapshotHolders says where to find the snapshots of a volume that a remedy cannot name, or "".
+// snapshotHolders says how to find the snapshots that hold a volume's space, or returns "".
 func snapshotHolders(volume *api.VolumeStatus) string {
 	if volume.Datasets == nil || volume.Datasets.Snapshots == 0 {
 		return ""
 	}
 
 	var text string
-	if volume.Datasets.Reclaim == nil || shortFastPart(volume) != nil {
+	if volume.Datasets.SnapshotBytes > 0 || shortFastPart(volume) != nil {
 		text = "`holdfast snapshot list " + volume.Name + "` shows what the snapshots hold"
 	}
 	for _, mirror := range volume.Mirrors {
@@ -336,11 +346,11 @@ func sizeRemedy(volume *api.VolumeStatus) remedy {
 }
 
 // withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could
-// free at least lacking bytes that way, or any while writes wait. The alert must already have a
-// remedy.
+// free at least lacking bytes that way, or the most that any can while writes wait. The alert must
+// already have a remedy.
 func withReclaim(alert finding, lacking uint64, volumes ...*api.VolumeStatus) finding {
 	if slices.ContainsFunc(volumes, waitsForSnapshots) {
-		lacking = 0
+		lacking = min(lacking, mostReclaimable(volumes))
 	}
 
 	snapshots := 0

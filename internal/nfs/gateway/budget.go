@@ -125,8 +125,10 @@ func (g *Gateway) nearsOverwriteEnd(req *Request, budget *Budget) bool {
 	if budget.OverwriteEnd == 0 {
 		return false
 	}
+	// A write replaces whole blocks, and can make a snapshot copy the file's attributes.
+	const margin = 1 << 20
 	used, _ := g.cfg.Volume.Usage()
-	return !txn.Within(budget.OverwriteEnd, used, uint64(len(req.Call.Args)))
+	return !txn.Within(budget.OverwriteEnd, used, uint64(len(req.Call.Args))+margin)
 }
 
 // isWrite reports whether the request's main operation is a WRITE.
@@ -154,9 +156,13 @@ var ErrLacksSpace = errors.New("gateway: the write must wait for space")
 func (g *Gateway) delayWrite(req *Request) error {
 	req.Bypass = true
 	req.LacksSpace = true
-	g.writeDelayedNS.Store(g.cfg.Clock.MonotonicNS())
+	g.NoteDelayedWrite()
 	return ErrLacksSpace
 }
+
+// NoteDelayedWrite records that an overwrite has had to wait for space. The gateway foresees that
+// only for WRITEs. Copies and holes are delayed when they are applied.
+func (g *Gateway) NoteDelayedWrite() { g.writeDelayedNS.Store(g.cfg.Clock.MonotonicNS()) }
 
 // retryTime exceeds the longest pause of a Linux client before it repeats a delayed request.
 const retryTime = 20 * time.Second

@@ -204,7 +204,12 @@ func (s *Server) refusalFaults() (faults []api.Fault) {
 	locks := s.locksByAddress()
 	for _, client := range slices.SortedFunc(maps.Keys(refused), netip.Addr.Compare) {
 		if locks[client] > 0 && len(faults) < maxNamedClients {
-			fault := s.fault(api.FaultClientRefused, refused[client])
+			why := refused[client]
+			if why != delistedReason { // such a client can still renew its lease
+				why += ". After 90 seconds, other clients can take an NFSv4 client's locks"
+			}
+
+			fault := s.fault(api.FaultClientRefused, why)
 			fault.Setting = client.String()
 			faults = append(faults, fault)
 		}

@@ -71,8 +71,7 @@ func (a *access) noteRefusal(refused gateway.Refusal) {
 			", which the export demands: mount it again with that", true /* routine */)
 		a.refusals.logUnprotected(a.log, a.exports, &refused)
 	case refused.Delisted:
-		a.credentials.noteRefusal(client, "an export that it has mounted no longer admits its address and port: "+
-			"see `holdfast export list`", false /* routine */)
+		a.credentials.noteRefusal(client, delistedReason, false /* routine */)
 	case refused.Referral:
 		a.refusals.logReferral(a.log, &refused)
 	default:
@@ -83,7 +82,11 @@ func (a *access) noteRefusal(refused gateway.Refusal) {
 	}
 }
 
-const unlistedReason = "no export admits its address and port: see `holdfast export list`"
+const (
+	unlistedReason = "no export admits its address and port: see `holdfast export list`"
+	delistedReason = "one of the exports that it has mounted no longer admits it: see `holdfast export list`. " +
+		"If that is intended, unmount that export there. Its locks in the other exports are not affected"
+)
 
 // logDenied logs a client that has asked for something unsupported, or that no rule admits. If
 // several reasons apply, it logs only the first that the switch below finds.

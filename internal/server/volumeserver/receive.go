@@ -308,6 +308,9 @@ func (m *machine) Execute(first uint64, entries [][]byte, onReply func(reply []b
 	if bytes := m.TakeWantedBytes(); bytes > 0 {
 		m.intake.space.account.Claim(bytes)
 	}
+	if m.TakeOverwriteDelayed() {
+		m.intake.space.gate.NoteDelayedWrite()
+	}
 	used := m.Footprint().Used
 	for _, entry := range executed {
 		m.intake.space.account.NoteApplied(len(entry), used)

@@ -544,8 +544,8 @@ func (fd *Files) Deallocate(
 // clones share the file's blocks.
 func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	// A snapshot may have to keep the inode itself.
-	if status := fd.tx.Space.AdmitTrim(0 /* bytes */, inode); status != nfsstatus.OK {
-		return status
+	if status := fd.tx.Space.AdmitTruncation(inode); status != nfsstatus.OK {
+		return fd.refuseHole(status)
 	}
 	if fd.inPlace(inode) {
 		return nfsstatus.OK
@@ -558,7 +558,7 @@ func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Statu
 		if status := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost); status != nfsstatus.OK {
 			mapper := fd.Mapper(inode)
 			if !mapper.frees(content.BlocksTo(off), min(end, inode.Size)/content.BlockBytes) {
-				return status
+				return fd.refuseHole(status)
 			}
 		}
 	}
@@ -567,6 +567,15 @@ func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Statu
 		return status
 	}
 	return fd.admitEdge(inode, end)
+}
+
+// refuseHole returns the status of a hole that was not admitted. It zeroes existing data, and so
+// waits for space as an overwrite does.
+func (fd *Files) refuseHole(status nfsstatus.Status) nfsstatus.Status {
+	if status == nfsstatus.ErrNoSpace && fd.tx.Space.OverwritesProceed() {
+		return fd.tx.Space.DelayOverwrite()
+	}
+	return status
 }
 
 // admitEdge checks that there is space for a hole to begin or end at the offset edge. Zeroing a

@@ -148,7 +148,7 @@ func (t *Tree) RemoveXattr(cred *schema.Cred, inode *schema.Inode, name string) 
 		return nil, nfsstatus.ErrNoXattr
 	}
 
-	if status := t.tx.Space.AdmitTrim(0 /* bytes */, inode); status != nfsstatus.OK {
+	if status := t.tx.Space.AdmitTruncation(inode); status != nfsstatus.OK {
 		return nil, status
 	}
 	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {

@@ -66,6 +66,8 @@ type Base struct {
 	Capacity      atomic.Pointer[Capacity]
 	WantedBytes   atomic.Uint64 // see Volume.TakeWantedBytes
 	PendingAtimes atimeUpdates
+	// OverwriteDelayed is explained at Volume.TakeOverwriteDelayed.
+	OverwriteDelayed atomic.Bool
 	// Predecessor is nil unless the volume has taken over from another server. It changes under mu.
 	Predecessor atomic.Pointer[schema.Predecessor]
 

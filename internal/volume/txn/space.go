@@ -135,11 +135,18 @@ func (sp *Space) OverwritesProceed() bool {
 // may use a part of the disks' reserve. If that is used up too, the result is ErrDelay.
 func (sp *Space) AdmitOverwrite(bytes uint64, inode *schema.Inode) nfsstatus.Status {
 	if !sp.FitsOverwrite(bytes, inode) {
-		return nfsstatus.ErrDelay
+		return sp.DelayOverwrite()
 	}
 
 	sp.countMetadata(sp.overwriteMetadata(bytes, inode))
 	return nfsstatus.OK
+}
+
+// DelayOverwrite returns the status of a change to existing data that must wait for space, and
+// notes it for the volume's status.
+func (sp *Space) DelayOverwrite() nfsstatus.Status {
+	sp.tx.Base.OverwriteDelayed.Store(true)
+	return nfsstatus.ErrDelay
 }
 
 // FitsOverwrite reports whether AdmitOverwrite would succeed. It changes nothing.
@@ -275,8 +282,8 @@ func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.St
 	return nfsstatus.OK
 }
 
-// AdmitTruncation is like AdmitTrim for a truncation, which must still work when overwrites have
-// used the reserve.
+// AdmitTruncation is like AdmitTrim for a truncation or another change that only takes something
+// from inode, which must still work when overwrites have used the reserve.
 func (sp *Space) AdmitTruncation(inode *schema.Inode) nfsstatus.Status {
 	if sp.OverwritesProceed() {
 		return sp.AdmitRemoval(inode)
