@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -502,10 +503,6 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		c.Must(g.clean())
 	}
 
-	// An idle copy may keep four log segments of 8 MiB, and 4 MiB of removed small files, which are
-	// not worth a checkpoint. The rest is for the one file and the metadata.
-	const idleMiB = 4*8 + 4 + 3
-
 	var used uint64
 	nodetest.Await(t, func() bool {
 		// This fails until the jobs have let go of their snapshots.
@@ -516,16 +513,16 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 
 		used = 0
 		for _, n := range c.Nodes {
+			dropPreallocation(n.Dir)
 			bytes := nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes))
 			if n.Fast != "" {
 				bytes += nodetest.Usage(filepath.Join(n.Fast, datadir.FastParts))
 			}
 			used = max(used, bytes)
 		}
-		return used < idleMiB<<20
+		return used < 36<<20
 	}, func() string {
-		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than %d:\n%s",
-			used>>20, idleMiB, largeFiles(c))
+		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36:\n%s", used>>20, largeFiles(c))
 	})
 
 	// One compaction may have freed it all, and each replica measures its disk once a second.
@@ -539,6 +536,22 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for i, g := range gluttons[:3] {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
+}
+
+// dropPreallocation has XFS free the blocks that it has allocated beyond the ends of growing files.
+// By itself it does so only after five minutes, or when it runs out of space.
+func dropPreallocation(dir string) {
+	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return // the space then shows up as used
+	}
+	defer unix.Close(fd)
+
+	// This is XFS_IOC_FREE_EOFBLOCKS, with version 1 and the flag to wait. Other file systems
+	// reject it.
+	const freeEOFBlocks = 0x8080583a
+	request := [32]uint32{1, 1}
+	_, _, _ = unix.Syscall(unix.SYS_IOCTL, uintptr(fd), freeEOFBlocks, uintptr(unsafe.Pointer(&request)))
 }
 
 // largeFiles lists the files of the nodes' copies that take more than 256 KiB.
