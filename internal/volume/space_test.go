@@ -232,7 +232,9 @@ func TestRoom(t *testing.T) {
 			if op.kind < tt.admits {
 				want = nfsstatus.ErrNoSpace
 			}
-			if op.kind == overwrite && op.kind < tt.admits {
+			// A hole is admitted like a trim, but changes data, and so waits like an overwrite.
+			changesData := op.kind == overwrite || op.name == "punch"
+			if changesData && op.kind < tt.admits {
 				want = nfsstatus.ErrDelay
 			}
 
