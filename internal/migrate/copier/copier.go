@@ -121,8 +121,7 @@ func Run(ctx context.Context, cfg Config, request api.CopyRequest) (result api.C
 	}
 }
 
-// interruptedWork returns what an interrupted pass has stored in the exports that it did not
-// finish.
+// interruptedWork returns what an interrupted pass has stored.
 func (c Config) interruptedWork() (work api.CopyResult, err error) {
 	all, err := c.Volume.Datasets()
 	for _, info := range all {
@@ -275,7 +274,12 @@ func (p *pass) copyExports(ctx context.Context, strict bool) error {
 	if err := p.storePredecessor(ctx); err != nil {
 		return err
 	}
-	if err := p.walkAll(ctx, trees); err != nil {
+
+	// An open transfer holds the counts that the next leader adds to its result, so none is finished
+	// while an export is still being walked. After an error, the complete ones still free their space.
+	walkErr := p.walkAll(ctx, trees)
+	finishErr := p.finishWalked(ctx, trees)
+	if err := cmp.Or(walkErr, finishErr); err != nil {
 		return err
 	}
 
@@ -340,6 +344,21 @@ func (p *pass) walkAll(ctx context.Context, trees []*tree) error {
 	close(done)
 	reporting.Wait()
 	return err
+}
+
+// finishWalked ends the transfers of the exports whose walks are complete.
+func (p *pass) finishWalked(ctx context.Context, trees []*tree) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+
+	finishing := group{ctx: ctx, fail: fail}
+	slots := make(chan struct{}, maxExports)
+	for _, export := range trees {
+		if export.walked {
+			finishing.start(slots, func() error { return p.finish(ctx, export.path) })
+		}
+	}
+	return finishing.wait()
 }
 
 // reportProgress reports the totals every second, until done is closed.
@@ -634,7 +653,7 @@ func (p *pass) settle(ctx context.Context, path string) error {
 	}
 }
 
-// run makes the pass over one export.
+// run makes the pass over one export, and leaves its transfer open.
 func (t *tree) run(ctx context.Context) error {
 	if err := t.settle(ctx, t.path); err != nil {
 		return err
@@ -653,8 +672,6 @@ func (t *tree) run(ctx context.Context) error {
 	err := t.walk(ctx)
 	close(t.submissions)
 	flushing.Wait()
-	if err != nil {
-		return err
-	}
-	return t.finish(ctx, t.path)
+	t.walked = err == nil
+	return err
 }

@@ -158,22 +158,32 @@ func TestRandomChanges(t *testing.T) {
 	}
 }
 
-// TestInterruptedPassIsCounted checks that a pass reports the work of the one that it continues.
+// TestInterruptedPassIsCounted checks that a pass reports the work of the one that it continues,
+// also in an export that was complete by then.
 func TestInterruptedPassIsCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const files = 20
-		env := newWorld(t, "/srv")
+		const files = 20 // in each export
+		env := newWorld(t, "/empty", "/srv")
 		for i := range files {
+			env.put(fmt.Sprint("/empty/", i), nil)
 			env.put(fmt.Sprint("/srv/", i), env.random(chunkBytes))
 		}
 
-		env.cutAfter(8)
-		if _, err := env.try(api.CopyRequest{}); !errors.Is(err, errCut) {
+		// The empty files take no time, and the others a second each.
+		cutAt := time.Now().Add(files / 2 * time.Second)
+		env.onBatch = func() error {
+			if time.Now().After(cutAt) {
+				return errCut
+			}
+			return nil
+		}
+		if _, err := env.try(api.CopyRequest{Rate: chunkBytes}); !errors.Is(err, errCut) {
 			t.Fatalf("got %v, want an interruption", err)
 		}
+
 		env.onBatch = nil
-		if result := env.pass(); result.Changed < files || result.WrittenBytes != files*chunkBytes {
-			t.Errorf("got %+v, want %d files and %d bytes", result, files, files*chunkBytes)
+		if result := env.pass(); result.Changed < 2*files || result.WrittenBytes != files*chunkBytes {
+			t.Errorf("got %+v, want %d files and %d bytes", result, 2*files, files*chunkBytes)
 		}
 	})
 }

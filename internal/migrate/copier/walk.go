@@ -26,6 +26,7 @@ type tree struct {
 	local       snapdiff.Target
 	submissions chan *submission
 	work        group
+	walked      bool // the walk is complete, so the transfer may be finished
 
 	// These are guarded by pass.mu.
 	visitedCtimes map[schema.FileID]int64         // the ctimes of directories

@@ -26,6 +26,7 @@ type fakeServer struct {
 	resent    int      // requests answered from the slot or XID cache
 	misorders int
 	committed uint32
+	mounts    int // the length of MOUNT's list
 	// fault is called for each request, numbered from 0.
 	fault    func(n int) fault
 	requests int
@@ -266,7 +267,12 @@ func (s *fakeServer) write(data []byte, e *xdr.Encoder) {
 
 // version3 runs a MOUNT or NFSv3 call. It recognizes a retried WRITE by its XID.
 func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, injected fault) {
+	if call.Prog == rpc.ProgMount && call.Proc == procUmnt {
+		s.mounts--
+		return
+	}
 	if call.Prog == rpc.ProgMount {
+		s.mounts++
 		e.Uint32(0) // status
 		e.String("handle")
 		e.Uint32(0) // no flavors

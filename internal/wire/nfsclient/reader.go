@@ -292,6 +292,12 @@ func (v *reader3) Top(ctx context.Context, path string) (handle Handle, err erro
 		return handle, err
 	}
 
+	// A reader is not one of the server's clients, and may die before it can say so. If the call
+	// fails, the server lists one client too many.
+	limited, cancel := context.WithTimeout(ctx, probeTimeout)
+	_ = v.mountd.umnt(limited, path)
+	cancel()
+
 	// The first export decides the sizes of READ and WRITE.
 	if v.root == "" {
 		v.root = handle

@@ -21,3 +21,28 @@ func TestEndlessListing(t *testing.T) {
 		}
 	}
 }
+
+// A node that has read from a server must not stay on the list of that server's clients.
+func TestReaderLeavesNoMount(t *testing.T) {
+	server := newFakeServer(t)
+	cfg := Config{Address: server.addr}
+	cfg.setDefaults()
+	client := &V3{
+		transport: newTransport(server.ctx, cfg, server.addr),
+		mountd:    newTransport(server.ctx, cfg, server.addr),
+		slots:     make(chan struct{}, cfg.Slots),
+	}
+	defer client.close()
+	defer client.mountd.close()
+
+	reader := &reader3{V3: client}
+	if _, err := reader.Top(server.ctx, "/srv"); err != nil {
+		t.Fatal(err)
+	}
+
+	server.mu.Lock()
+	defer server.mu.Unlock()
+	if server.mounts != 0 {
+		t.Errorf("the server lists %d mounts, want none", server.mounts)
+	}
+}

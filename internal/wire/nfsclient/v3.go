@@ -78,6 +78,17 @@ func (t *transport) mnt(ctx context.Context, path string) (_ Handle, err error) 
 	return handle, nil
 }
 
+// umnt asks the MOUNT program to take this machine's mount of a directory off its list. That list
+// is only advisory, so the handles stay valid (RFC 1813 section 5.0).
+func (t *transport) umnt(ctx context.Context, path string) error {
+	xid := xids.Add(1)
+	e := xdr.NewEncoder(nil)
+	rpc.AppendCall(e, xid, rpc.ProgMount, mountVersion, procUmnt, t.cfg.Auth)
+	e.String(path)
+	_, err := t.newInflightCall(xid, e.Bytes()).await(ctx)
+	return err
+}
+
 // fsInfo asks the server for its largest READ and WRITE, and sets v.readSize and v.writeSize.
 func (v *V3) fsInfo(ctx context.Context) error {
 	var maxRead, maxWrite uint32

@@ -26,6 +26,7 @@ const (
 
 	mountVersion = 3
 	procMnt      = 1
+	procUmnt     = 3
 )
 
 var procNames = map[uint32]string{
