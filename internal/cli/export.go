@@ -340,15 +340,15 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				Mount  string `json:"mount"` // the arguments for mount -t nfs
 				config.Export
 			}
-			principals := kerberosPrincipals(cmd, o, &cfg.Spec)
 			rows := []row{}
 			for i := range cfg.Spec.Volumes {
 				spec := &cfg.Spec.Volumes[i]
 				if len(args) > 0 && spec.Name != args[0] {
 					continue
 				}
+				known := serverNames(cmd, o, spec)
 				for _, e := range spec.Exports {
-					options, mount := spec.MountArguments(e.Path, principals[spec.Name])
+					options, mount := spec.MountArguments(e.Path, known)
 					if len(options) > 0 {
 						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}
@@ -545,25 +545,21 @@ Exit code: 0 if the directory is no longer exported, 2 if the deletion was not c
 	return cmd
 }
 
-// kerberosPrincipals returns, for each volume with an export for Kerberos, the principals in its
-// keytab as config.VolumeSpec.MountCommand takes them. It leaves out those that it cannot get.
-func kerberosPrincipals(cmd *cobra.Command, o *options, cluster *config.Spec) map[string]string {
-	principals := map[string]string{}
-	for i := range cluster.Volumes {
-		volume := &cluster.Volumes[i]
-		usesKerberos := func(export config.Export) bool {
-			return len(export.Clients) > 0 && strings.Contains(strings.Join(export.Clients[0].Options, ","), "krb5")
-		}
-		if !slices.ContainsFunc(volume.Exports, usesKerberos) {
-			continue
-		}
-
-		keys, _ := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
-			return c.Keys(ctx, volume.Name)
-		})
-		for _, key := range keys.Keytab {
-			principals[volume.Name] += key.Principal + " "
-		}
+// serverNames returns the names in a volume's keys, if its exports use any. It returns none if it
+// cannot get them.
+func serverNames(cmd *cobra.Command, o *options, volume *config.VolumeSpec) (known config.ServerNames) {
+	if volume.KerberosExport() == "" && !volume.MentionsTLS() {
+		return known
 	}
-	return principals
+
+	keys, _ := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
+		return c.Keys(ctx, volume.Name)
+	})
+	for _, key := range keys.Keytab {
+		known.Principals = append(known.Principals, key.Principal)
+	}
+	if keys.Certificate != nil {
+		known.Certified = keys.Certificate.Names
+	}
+	return known
 }

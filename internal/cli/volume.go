@@ -123,7 +123,7 @@ func printCreated(o *options, spec *config.VolumeSpec, suggestedExport string) {
 			spec.Name, suggestedExport)
 		return
 	}
-	fmt.Fprintf(o.out, "on a client, as root: %s\n", spec.MountCommand(spec.Exports[0].Path, "" /* principals */))
+	fmt.Fprintf(o.out, "on a client, as root: %s\n", spec.MountCommand(spec.Exports[0].Path, config.ServerNames{}))
 }
 
 func newVolumeList(o *options) *cobra.Command {

@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"crypto/x509"
+	"encoding/pem"
 	"strings"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
 
@@ -16,6 +19,26 @@ type Keys struct {
 	ClientCA string `json:"client_ca,omitempty"`
 	// Revision is the State.Revision of the last change.
 	Revision uint64 `json:"revision,omitempty"`
+}
+
+// ServerNames returns the names for which the keys are valid.
+func (k *Keys) ServerNames() config.ServerNames {
+	names := config.ServerNames{Principals: strings.Fields(k.Keytab.Public)}
+
+	block, _ := pem.Decode([]byte(k.Certificate.Public))
+	if block == nil {
+		return names
+	}
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return names // the status reports a certificate that cannot be read
+	}
+
+	names.Certified = leaf.DNSNames
+	for _, ip := range leaf.IPAddresses {
+		names.Certified = append(names.Certified, ip.String())
+	}
+	return names
 }
 
 // Secret is an encrypted secret with its public part.

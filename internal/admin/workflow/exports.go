@@ -217,7 +217,7 @@ func (w Volumes) commitExport(
 		// The command depends on the new export's options, such as TLS.
 		after := *before
 		after.Exports = append(slices.Clone(before.Exports), *set.Export)
-		change.Mount = after.MountCommand(set.Path, w.principalsOf(ctx, before.Name))
+		change.Mount = after.MountCommand(set.Path, w.serverNames(ctx, before.Name))
 	}
 
 	change.Warnings = w.exportWarnings(ctx, before, set)
@@ -424,11 +424,11 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 	return nil
 }
 
-// principalsOf returns the principals in a volume's keytab, or "" if it has none or is unknown.
-func (w Volumes) principalsOf(ctx context.Context, name string) string {
+// serverNames returns the names in a volume's keys, or none if the volume is unknown.
+func (w Volumes) serverNames(ctx context.Context, name string) config.ServerNames {
 	state, err := w.Cluster.State(ctx)
 	if err != nil || state.Volume(name) == nil {
-		return ""
+		return config.ServerNames{}
 	}
-	return state.Volume(name).Keys.Keytab.Public
+	return state.Volume(name).Keys.ServerNames()
 }

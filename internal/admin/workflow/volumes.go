@@ -87,8 +87,9 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 }
 
 func describeVolume(volume *cluster.Volume, status *api.Status) api.Volume {
+	known := volume.Keys.ServerNames()
 	mounts := namesOf(volume.Spec.Exports, func(e config.Export) string {
-		return volume.Spec.MountCommand(e.Path, volume.Keys.Keytab.Public)
+		return volume.Spec.MountCommand(e.Path, known)
 	})
 	return api.Volume{Spec: volume.Spec, ID: volume.ID, Status: status.Volume(volume.Spec.Name), Mounts: mounts}
 }

@@ -1,7 +1,10 @@
 package config
 
 import (
+	"cmp"
+	"crypto/x509"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 
@@ -11,10 +14,31 @@ import (
 // shellSpecial holds the characters for which an argument must be quoted in a shell.
 const shellSpecial = " \t\"'`$&;|<>()*?!#\\{}~"
 
-// MountCommand returns the command that mounts an export on a client. principals lists those in the
-// volume's keytab, such as nfs/HOST@REALM, with spaces between them.
-func (v *VolumeSpec) MountCommand(path, principals string) string {
-	options, source := v.MountArguments(path, principals)
+// ServerNames holds the names under which a volume can authenticate itself to clients.
+type ServerNames struct {
+	// Principals lists those in the volume's keytab, such as nfs/HOST@REALM.
+	Principals []string
+	// Certified lists the DNS names and IP addresses in the administrator's certificate. It is empty
+	// if the cluster issues the certificate, which then has the volume's addresses and host names.
+	Certified []string
+}
+
+// certifies reports whether the administrator's certificate is valid for a name or an address.
+func (n ServerNames) certifies(host string) bool {
+	var cert x509.Certificate
+	for _, name := range n.Certified {
+		if ip := net.ParseIP(name); ip != nil {
+			cert.IPAddresses = append(cert.IPAddresses, ip)
+		} else {
+			cert.DNSNames = append(cert.DNSNames, name)
+		}
+	}
+	return cert.VerifyHostname(host) == nil
+}
+
+// MountCommand returns the command that mounts an export on a client.
+func (v *VolumeSpec) MountCommand(path string, known ServerNames) string {
+	options, source := v.MountArguments(path, known)
 	if v.NFS4Path(path) != "" {
 		options = slices.Insert(options, 0, "vers=4.2")
 	}
@@ -26,8 +50,7 @@ func (v *VolumeSpec) MountCommand(path, principals string) string {
 }
 
 // MountArguments is like MountSource, and includes what the export demands of its clients.
-// principals is as for MountCommand.
-func (v *VolumeSpec) MountArguments(path, principals string) (options []string, source string) {
+func (v *VolumeSpec) MountArguments(path string, known ServerNames) (options []string, source string) {
 	options, source = v.MountSource(path)
 	export := v.Export(path)
 	if export == nil || len(export.Clients) == 0 {
@@ -42,30 +65,62 @@ func (v *VolumeSpec) MountArguments(path, principals string) (options []string, 
 	}
 
 	// Kerberos and TLS identify the server by its name.
-	names := v.Hostnames
-	if slices.ContainsFunc(options, func(option string) bool { return strings.HasPrefix(option, "sec=krb5") }) {
-		names = v.kerberosNames(principals)
+	uses := func(prefix string) bool {
+		return slices.ContainsFunc(options, func(option string) bool { return strings.HasPrefix(option, prefix) })
 	}
-	if len(names) > 0 {
+	var name string
+	if uses("sec=krb5") {
+		name = v.kerberosName(known, uses("xprtsec="))
+	} else {
+		name = v.tlsName(known)
+	}
+
+	if name != "" {
 		_, path, _ := strings.Cut(source, ":/")
-		source = names[0] + ":/" + path
+		source = name + ":/" + path
 	}
 	return options, source
 }
 
-// kerberosNames returns the names by which Kerberos clients may mount the volume, the best first.
-func (v *VolumeSpec) kerberosNames(principals string) []string {
+// kerberosName returns the best name by which a Kerberos client can mount the volume, or "" if none
+// is known. withTLS means that the client also checks the certificate.
+func (v *VolumeSpec) kerberosName(known ServerNames, withTLS bool) string {
 	var keyed []string
-	for principal := range strings.FieldsSeq(principals) {
+	for _, principal := range known.Principals {
 		_, instance, _ := strings.Cut(principal, "/")
 		host, _, _ := strings.Cut(instance, "@")
 		keyed = append(keyed, host)
 	}
 
-	// A name that the TLS certificate has too suits an export that demands both.
 	lacksKey := func(name string) bool { return !slices.Contains(keyed, name) }
 	both := slices.DeleteFunc(slices.Clone(v.Hostnames), lacksKey)
-	return slices.Concat(both, keyed, v.Hostnames)
+	names := slices.Concat(both, keyed, v.Hostnames)
+
+	if i := slices.IndexFunc(names, known.certifies); withTLS && i >= 0 {
+		return names[i]
+	}
+	return cmp.Or(names...)
+}
+
+// tlsName returns the best name by which a TLS client can mount the volume, or "" if it should use
+// the address.
+func (v *VolumeSpec) tlsName(known ServerNames) string {
+	// The volume's own names are known to lead to it, while a certificate may be shared with other
+	// servers.
+	if i := slices.IndexFunc(v.Hostnames, known.certifies); i >= 0 {
+		return v.Hostnames[i]
+	}
+	if known.certifies(v.MountAddr().Addr().String()) {
+		return ""
+	}
+
+	for _, name := range known.Certified {
+		isHostName := net.ParseIP(name) == nil && !strings.Contains(name, "*")
+		if isHostName {
+			return name
+		}
+	}
+	return cmp.Or(v.Hostnames...)
 }
 
 // MountSource returns the mount options that a client needs for an export, if any, and the

@@ -487,7 +487,7 @@ func TestProtectedExports(t *testing.T) {
 		v := volume(options)
 		changes := v.DiffExport("/a", &volume("ro").Exports[0])
 		warned := strings.Contains(Render(changes), "neither Kerberos nor TLS")
-		if got := v.MountCommand("/a", "" /* principals */); got != "mount -t nfs -o "+want+" /mnt" {
+		if got := v.MountCommand("/a", ServerNames{}); got != "mount -t nfs -o "+want+" /mnt" {
 			t.Errorf("%s: got `%s`, want `mount -t nfs -o %s /mnt`", options, got, want)
 		}
 		if protected := strings.Contains(want, "files"); warned != protected {
