@@ -23,21 +23,36 @@ func (n *Node) fit(view *View, members *survey) bool {
 			return false
 		}
 	}
-	return len(view.unusable()) == 0 && n.mayFence(view, members)
+	return n.mayFence(view, members)
 }
 
 // updateBlocking records in n.blockingSince since when this node has been blocking the pair: its
 // disk hangs in a Raft group that still needs both nodes, and the other node could continue alone.
 // If both disks hang, for example because they are on one array, neither node counts as blocking.
 func (n *Node) updateBlocking(view *View, members *survey) {
-	holdsUp := slices.ContainsFunc(members.paired(), func(id uint32) bool {
-		return members.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
-	})
-	if holdsUp && n.Dispensable(view) {
+	if n.leavingHelps(members) && n.Dispensable(view) {
 		n.blockingSince = cmp.Or(n.blockingSince, view.Now)
 	} else {
 		n.blockingSince = 0
 	}
+}
+
+// leavingHelps reports whether more Raft groups wait for this node's disks than would stop without
+// this node, because the other one has no usable member of them.
+func (n *Node) leavingHelps(members *survey) bool {
+	var waiting, stopping int
+	paired := members.paired()
+	for id, status := range members.status {
+		switch {
+		case slices.Contains(n.lastResponse.Unusable, id):
+			if !status.DiskHangs {
+				stopping++
+			}
+		case status.DiskHangs && slices.Contains(paired, id) && !slices.Contains(n.lastResponse.Alone, id):
+			waiting++
+		}
+	}
+	return waiting > stopping
 }
 
 // Dispensable reports whether the other node could continue without this one. It calls no Member,

@@ -1,6 +1,7 @@
 package pair
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -138,4 +139,40 @@ func TestUnusableCopy(t *testing.T) {
 			t.Errorf("alone: %t, redeemed: %t; want only the second", survivor.alone, reopened.redeemed)
 		}
 	})
+}
+
+// TestHungDiskBesideUnusableCopy has a node whose disk hangs while the other lacks some copies.
+func TestHungDiskBesideUnusableCopy(t *testing.T) {
+	for _, tt := range []struct {
+		name           string
+		hung, unusable []uint32
+		leaves         bool
+	}{
+		{"the other node has all copies", []uint32{1}, nil, true},
+		{"it lacks one on the hung disk", []uint32{1, 2}, []uint32{2}, true},
+		{"it lacks an idle one", []uint32{cluster.OwnGroup, 1}, []uint32{2}, true},
+		{"it lacks the only one that hangs", []uint32{1}, []uint32{1}, false},
+		{"it lacks all volumes, which work here", []uint32{cluster.OwnGroup}, []uint32{1, 2}, false},
+	} {
+		viewOf := func(hung, without []uint32) *View {
+			view := &View{Now: time.Second, Device: config.Fence{Agent: "fence_x"}, Unusable: without}
+			view.Members = map[uint32]Member{}
+			for _, id := range []uint32{cluster.OwnGroup, 1, 2} {
+				status := core.PairStatus{State: core.PairReady, DiskHangs: slices.Contains(hung, id)}
+				if !slices.Contains(without, id) {
+					view.Members[id] = staticMember{status: status}
+				}
+			}
+			return view
+		}
+
+		node, other := New("a", 0), New("b", 0)
+		view := viewOf(tt.hung, nil)
+		node.lastContact = view.Now
+		node.lastResponse = other.Answer(viewOf(nil, tt.unusable), node.Question())
+		node.updateBlocking(view, node.poll(view))
+		if got := node.diskIsBlocking(); got != tt.leaves {
+			t.Errorf("%s: the node leaves: %t, want %t", tt.name, got, tt.leaves)
+		}
+	}
 }
