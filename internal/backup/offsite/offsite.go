@@ -419,6 +419,7 @@ type job struct {
 	err          error         // of the last attempt
 	failingSince time.Time     // when the attempts began to fail
 	sentBytes    uint64        // bytes of data
+	unfinished   bool          // data was sent since the last success
 }
 
 func (js *Jobs) newJob(kind, name string) *job {
@@ -558,6 +559,9 @@ func (j *job) recordOutcome(err error) error {
 		j.failingSince = time.Now()
 	}
 	j.err = err
+	if err == nil {
+		j.unfinished = false
+	}
 	return err
 }
 

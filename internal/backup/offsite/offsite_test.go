@@ -256,7 +256,11 @@ func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 		cancel()
 		running.Wait()
 	}
-	v.t.Cleanup(stop)
+	v.t.Cleanup(func() {
+		stop()
+		// A write that the jobs have abandoned must end before the repository is removed.
+		synctest.Wait()
+	})
 
 	synctest.Wait()
 	return jobs, stop
@@ -1162,4 +1166,17 @@ func TestDemotionOfLockedSchedule(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A job that cannot even reach its repository has nothing for which to keep its snapshot.
+func TestFailingJobIsNotBackingUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newTestVolume(t, "/a")
+		vol.addJob().Repository.Location += "/not/mounted"
+		jobs, _ := vol.lead()
+
+		if state := backupState(jobs); state.Error == "" || jobs.backingUp() {
+			t.Errorf("got %+v and backingUp %t, want an error and false", state, jobs.backingUp())
+		}
+	})
 }

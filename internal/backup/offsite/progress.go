@@ -142,6 +142,7 @@ func (j *job) count(ctx context.Context, doing string, total *tally, amount snap
 	total.add(ctx, amount)
 	j.withLock(func() {
 		j.sentBytes += amount.Bytes
+		j.unfinished = true
 		j.progress = doing + ": " + total.String()
 		j.remaining = total.remaining()
 	})

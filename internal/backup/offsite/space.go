@@ -68,7 +68,9 @@ func (js *Jobs) backingUp() bool {
 	defer js.mu.Unlock()
 
 	for _, backup := range js.backups {
-		if len(backup.turn) > 0 || backup.state(noAgeLimit).Error != "" {
+		var unfinished bool
+		backup.withLock(func() { unfinished = backup.unfinished })
+		if len(backup.turn) > 0 || unfinished {
 			return true
 		}
 	}
