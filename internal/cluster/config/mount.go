@@ -18,8 +18,8 @@ const shellSpecial = " \t\"'`$&;|<>()*?!#\\{}~"
 type ServerNames struct {
 	// Principals lists those in the volume's keytab, such as nfs/HOST@REALM.
 	Principals []string
-	// Certified lists the DNS names and IP addresses in the administrator's certificate. It is empty
-	// if the cluster issues the certificate, which then has the volume's addresses and host names.
+	// Certified lists the DNS names and IP addresses in the administrator's certificate. It is
+	// empty if the cluster issues one, which then has the volume's addresses and host names.
 	Certified []string
 }
 
@@ -116,7 +116,7 @@ func (v *VolumeSpec) tlsName(known ServerNames) string {
 
 	for _, name := range known.Certified {
 		isHostName := net.ParseIP(name) == nil && !strings.Contains(name, "*")
-		if isHostName {
+		if isHostName && name != "localhost" {
 			return name
 		}
 	}

@@ -275,11 +275,15 @@ func (p *pass) copyExports(ctx context.Context, strict bool) error {
 		return err
 	}
 
-	// An open transfer holds the counts that the next leader adds to its result, so none is finished
-	// while an export is still being walked. After an error, the complete ones still free their space.
-	walkErr := p.walkAll(ctx, trees)
-	finishErr := p.finishWalked(ctx, trees)
-	if err := cmp.Or(walkErr, finishErr); err != nil {
+	// An open transfer holds the counts that the next leader adds to its result, so none is
+	// finished while an export is still being walked.
+	if err := p.walkAll(ctx, trees); err != nil {
+		// The cause may be a lack of space, which the complete exports can still give back. If that
+		// fails too, the next pass finishes them.
+		_ = p.finishWalked(ctx, trees)
+		return err
+	}
+	if err := p.finishWalked(ctx, trees); err != nil {
 		return err
 	}
 

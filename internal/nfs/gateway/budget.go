@@ -120,15 +120,17 @@ func (g *Gateway) placeWriteData(req *Request, budget *Budget) (packed, omitted 
 	return packed, omitted, nil
 }
 
+// OverwriteMargin is the most bytes that an overwrite takes beyond its data. It replaces whole
+// blocks, and can make a snapshot copy the file's attributes.
+const OverwriteMargin = 2 << 20
+
 // nearsOverwriteEnd reports whether a request could take the volume beyond Budget.OverwriteEnd.
 func (g *Gateway) nearsOverwriteEnd(req *Request, budget *Budget) bool {
 	if budget.OverwriteEnd == 0 {
 		return false
 	}
-	// A write replaces whole blocks, and can make a snapshot copy the file's attributes.
-	const margin = 1 << 20
 	used, _ := g.cfg.Volume.Usage()
-	return !txn.Within(budget.OverwriteEnd, used, uint64(len(req.Call.Args))+margin)
+	return !txn.Within(budget.OverwriteEnd, used, uint64(len(req.Call.Args))+OverwriteMargin)
 }
 
 // isWrite reports whether the request's main operation is a WRITE.

@@ -363,7 +363,7 @@ func (sp *space) Headroom() (bytes uint64, writesWait bool) {
 func (sp *space) writesWait(verdict *capacity.Verdict) bool {
 	// A client takes a while to come back, so the shortage may have ended since its last attempt.
 	used, _ := sp.volume.Usage()
-	stillShort := verdict.Full || !txn.Within(verdict.OverwriteEnd, used, nfs4.MaxIOBytes)
+	stillShort := verdict.Full || !txn.Within(verdict.OverwriteEnd, used, nfs4.MaxIOBytes+gateway.OverwriteMargin)
 	return stillShort && sp.gate.DelaysWrites()
 }
 
