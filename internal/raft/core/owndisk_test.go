@@ -103,6 +103,29 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 	}
 }
 
+// A leader whose writes wait for space keeps serving reads while the other disks are full too, even
+// though those have stored all entries so far. It resigns once they have space.
+func TestLeaderOnFullDisksKeepsLeadership(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	leader.core.SetOutOfSpace(true)
+	group.hang(leader)
+	group.run(time.Minute)
+
+	if _, err := leader.core.Resign(leader.clock(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
+		t.Errorf("Resign returns %v, want ErrNoSuccessor", err)
+	}
+	if group.leader() != leader {
+		t.Fatal("the leader has resigned")
+	}
+
+	leader.core.SetOutOfSpace(false)
+	group.run(5 * time.Second)
+	if group.successorOf(leader) == nil {
+		t.Error("the leader stays although the other members have space")
+	}
+}
+
 // A leader's disk may hang just before those of the others do. They have not reported that yet, but
 // have stopped acknowledging entries, so a resignation would only drop the clients.
 func TestLeaderWhoseDiskHangsWaitsForABetterMember(t *testing.T) {

@@ -571,6 +571,11 @@ func (r *Replica) SetLowPriority(lowPriority bool) {
 	r.call(func(int64) { r.core.SetLowPriority(lowPriority) })
 }
 
+// SetOutOfSpace sets whether the disks are too full for a new leader; see Core.SetOutOfSpace.
+func (r *Replica) SetOutOfSpace(outOfSpace bool) {
+	r.call(func(int64) { r.core.SetOutOfSpace(outOfSpace) })
+}
+
 // SetBuffering sets whether this replica may acknowledge entries before they are durable and, as
 // the leader, lets the others do so. After it is turned off, the leader's Status.Buffering tells
 // when all are durable.
