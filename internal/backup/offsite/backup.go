@@ -184,6 +184,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repo
 		return repository.Backup{}, err
 	}
 	newest := b.noteNewest(session)
+	b.withLock(func() { b.unfinished = hasPending(session) })
 
 	// The last attempt may have failed because the repository is full.
 	willSave := requested || hasPending(session) || b.isDue(newest.Time)
@@ -704,6 +705,7 @@ func (b *backupJob) save(
 		return next, adviseFull(err)
 	}
 
+	b.withLock(func() { b.unfinished = false })
 	b.log.Info("backup complete", "name", next.Name, "changes", sent.counts(),
 		"added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
 	return b.noteNewest(session), nil

@@ -419,7 +419,7 @@ type job struct {
 	err          error         // of the last attempt
 	failingSince time.Time     // when the attempts began to fail
 	sentBytes    uint64        // bytes of data
-	unfinished   bool          // data was sent since the last success
+	unfinished   bool          // an attempt has sent data, and can be resumed
 }
 
 func (js *Jobs) newJob(kind, name string) *job {
