@@ -116,7 +116,8 @@ func (v *VolumeSpec) tlsName(known ServerNames) string {
 
 	for _, name := range known.Certified {
 		isHostName := net.ParseIP(name) == nil && !strings.Contains(name, "*")
-		if isHostName && name != "localhost" {
+		isLocal := strings.HasPrefix(strings.ToLower(name), "localhost") // or localhost4.localdomain4
+		if isHostName && !isLocal {
 			return name
 		}
 	}

@@ -39,7 +39,7 @@ func TestMountCommandWithOwnCertificate(t *testing.T) {
 		want                          string
 	}{
 		{"xprtsec=tls", "", "nfs.example.com", "nfs.example.com"},
-		{"xprtsec=tls", "files", "localhost *.example.com 10.9.9.9 nfs.example.com", "nfs.example.com"},
+		{"xprtsec=tls", "files", "localhost.localdomain *.example.com 10.9.9.9 nfs.example.com", "nfs.example.com"},
 		{"xprtsec=tls", "files files.example.com", "www.example.com *.example.com", "files.example.com"},
 		{"xprtsec=mtls", "files", "www.example.com 10.0.0.50", "10.0.0.50"},
 		{"xprtsec=tls", "files", "*.example.com", "files"},
