@@ -30,7 +30,7 @@ func (n *Node) fit(view *View, members *survey) bool {
 // disk hangs in a Raft group that still needs both nodes, and the other node could continue alone.
 // If both disks hang, for example because they are on one array, neither node counts as blocking.
 func (n *Node) updateBlocking(view *View, members *survey) {
-	if n.leavingHelps(members) && n.Dispensable(view) {
+	if n.leavingHelps(members) && n.otherIsFit(view) {
 		n.blockingSince = cmp.Or(n.blockingSince, view.Now)
 	} else {
 		n.blockingSince = 0
@@ -38,7 +38,7 @@ func (n *Node) updateBlocking(view *View, members *survey) {
 }
 
 // leavingHelps reports whether more Raft groups wait for this node's disks than would stop without
-// this node, because the other one has no usable member of them.
+// this node, because the other one has no usable member of them or no space to take over.
 func (n *Node) leavingHelps(members *survey) bool {
 	var waiting, stopping int
 	paired := members.paired()
@@ -48,6 +48,8 @@ func (n *Node) leavingHelps(members *survey) bool {
 			if !status.DiskHangs {
 				stopping++
 			}
+		case status.BothFull:
+			stopping++
 		case status.DiskHangs && slices.Contains(paired, id) && !slices.Contains(n.lastResponse.Alone, id):
 			waiting++
 		}
@@ -55,9 +57,19 @@ func (n *Node) leavingHelps(members *survey) bool {
 	return waiting > stopping
 }
 
-// Dispensable reports whether the other node could continue without this one. It calls no Member,
-// so it does not block if the disk hangs.
+// Dispensable reports whether the other node could continue every Raft group without this one. It
+// calls no Member, so it does not block if the disk hangs.
 func (n *Node) Dispensable(view *View) bool {
+	for _, id := range n.lastResponse.Unusable {
+		if view.Members[id] != nil {
+			return false
+		}
+	}
+	return n.otherIsFit(view)
+}
+
+// otherIsFit reports whether the other node could continue alone with the members that it has.
+func (n *Node) otherIsFit(view *View) bool {
 	responding := view.Now-n.lastContact <= view.silenceLimit()
 	return !view.Device.IsZero() && n.lastResponse.Fit && responding
 }

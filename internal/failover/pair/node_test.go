@@ -141,6 +141,22 @@ func TestUnusableCopy(t *testing.T) {
 	})
 }
 
+// A node stays for the readers if the other one's disk is as full as its own.
+func TestBothDisksFull(t *testing.T) {
+	hung := core.PairStatus{State: core.PairReady, DiskHangs: true}
+	full := core.PairStatus{State: core.PairReady, DiskHangs: true, BothFull: true}
+	view := &View{Now: time.Second, Device: config.Fence{Agent: "fence_x"}}
+	view.Members = map[uint32]Member{cluster.OwnGroup: staticMember{status: hung}, 1: staticMember{status: full}}
+
+	node := New("a", 0)
+	node.lastContact = view.Now
+	node.lastResponse = Response{Fit: true}
+	node.updateBlocking(view, node.poll(view))
+	if node.diskIsBlocking() {
+		t.Error("the node leaves, although the other has no space either")
+	}
+}
+
 // TestHungDiskBesideUnusableCopy has a node whose disk hangs while the other lacks some copies.
 func TestHungDiskBesideUnusableCopy(t *testing.T) {
 	for _, tt := range []struct {

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/pair"
+	"holdfast/internal/raft/core"
 )
 
 // twoNodes is a pair whose nodes both have a fencing device.
@@ -27,30 +28,45 @@ func (twoNodes) State() *cluster.State {
 	}
 }
 
+// idleMember is a member that only reports its status.
+type idleMember struct{ pair.Member }
+
+func (idleMember) PairStatus() core.PairStatus { return core.PairStatus{} }
+func (idleMember) RevokeVouchers()             {}
+
 // TestDecisionHangs checks that a node whose members do not respond stops if the other node could
 // continue.
 func TestDecisionHangs(t *testing.T) {
-	for _, fit := range []bool{false, true} {
+	for _, tt := range []struct {
+		name     string
+		response pair.Response
+		stops    bool
+	}{
+		{"the other node is not fit", pair.Response{}, false},
+		{"it is fit", pair.Response{Fit: true}, true},
+		{"it lacks a copy that this node has", pair.Response{Fit: true, Unusable: []uint32{1}}, false},
+		{"it lacks a copy that this node lacks too", pair.Response{Fit: true, Unusable: []uint32{2}}, true},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			failed := make(chan error, 1)
 			c := New(Config{
 				Self:     1,
 				Clock:    newClock(),
 				Cluster:  twoNodes{},
-				Members:  func() map[uint32]pair.Member { return nil },
+				Members:  func() map[uint32]pair.Member { return map[uint32]pair.Member{1: idleMember{}} },
 				Unusable: func() []uint32 { return nil },
 				Mute:     func() {},
 				Fail:     func(err error) { failed <- err },
 			})
 
-			c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, v.Now, pair.Response{Fit: fit}) })
+			c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, v.Now, tt.response) })
 			c.decide(func(*pair.View) pair.Reason {
 				time.Sleep(time.Minute)
 				return 0
 			})
 
-			if ended := len(failed) > 0; ended != fit {
-				t.Errorf("the partner is fit: %v; this node has stopped: %v, want %v", fit, ended, fit)
+			if stopped := len(failed) > 0; stopped != tt.stops {
+				t.Errorf("%s: this node has stopped: %v, want %v", tt.name, stopped, tt.stops)
 			}
 		})
 	}

@@ -37,6 +37,11 @@ type Config struct {
 	// last snapshot left out. Such a member campaigns last and is not promoted to voter. The
 	// function is called often and must not block.
 	Incomplete func() bool
+	// SharesFullDisk, if not nil, reports whether this member's writes are waiting for space, and
+	// the member that has sent report (see SetReport) has none either. A leader does not count on
+	// that member's vote, which a file system that copies on write may be unable to record. The
+	// function must not block.
+	SharesFullDisk func(report []byte) bool
 	// MayBuffer reports whether an entry may be acknowledged before it is durable, after
 	// SetBuffering. If it is nil, none may.
 	MayBuffer func(entry []byte) bool

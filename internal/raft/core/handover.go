@@ -21,8 +21,6 @@ type handover struct {
 	transfer
 	streak  resignation
 	detours detours
-	// outOfSpace is set by SetOutOfSpace.
-	outOfSpace bool
 }
 
 // transfer is the state of a leadership transfer. The leader first stops accepting proposals and

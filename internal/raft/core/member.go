@@ -189,6 +189,11 @@ func (mb *member) diskHangs() bool {
 	return mb.disk.stalledFor(mb.now) >= mb.pacing.stretched(mb.cfg.DiskTimeout)/2
 }
 
+// sharesFullDisk applies Config.SharesFullDisk to a peer. Only a leader has current reports.
+func (mb *member) sharesFullDisk(peer *peer) bool {
+	return mb.cfg.SharesFullDisk != nil && mb.isLeader() && mb.cfg.SharesFullDisk(peer.report.report)
+}
+
 // stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.
 // Raft rejects the response if this replica has been removed from the group in the meantime.
 func (mb *member) stepOwn(msg raftpb.Message) {

@@ -103,12 +103,14 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 	}
 }
 
-// A leader whose writes wait for space keeps serving reads while the other disks are full too, even
-// though those have stored all entries so far. It resigns once they have space.
+// A leader whose writes wait for space keeps serving reads while an election needs the vote of a
+// member whose disk is full too. It resigns once that member has space.
 func TestLeaderOnFullDisksKeepsLeadership(t *testing.T) {
 	group := calmOf(t, 1, 1, 2, 3)
 	leader := group.leader()
-	leader.core.SetOutOfSpace(true)
+	leader.core.cfg.SharesFullDisk = func(report []byte) bool { return string(report) == "full" }
+	follower := group.nodes[leader.id%3] // the one after the leader
+	follower.core.SetReport([]byte("full"))
 	group.hang(leader)
 	group.run(time.Minute)
 
@@ -118,8 +120,11 @@ func TestLeaderOnFullDisksKeepsLeadership(t *testing.T) {
 	if group.leader() != leader {
 		t.Fatal("the leader has resigned")
 	}
+	if !leader.core.PairStatus(leader.clock()).BothFull {
+		t.Error("the leader's PairStatus does not mention the full disks")
+	}
 
-	leader.core.SetOutOfSpace(false)
+	follower.core.SetReport(nil)
 	group.run(5 * time.Second)
 	if group.successorOf(leader) == nil {
 		t.Error("the leader stays although the other members have space")

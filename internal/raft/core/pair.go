@@ -77,6 +77,8 @@ type PairStatus struct {
 	LowPriority bool
 	// DiskHangs means that the member's disk is making no progress on pending work.
 	DiskHangs bool
+	// BothFull means that this member leads and waits for space, and the other has none either.
+	BothFull bool
 }
 
 // PairStatus describes the replica at now.
@@ -94,6 +96,9 @@ func (c *Core) PairStatus(now int64) PairStatus {
 	for _, peer := range c.peers {
 		if peer.lastSeen != 0 {
 			status.SilentFor = min(status.SilentFor, time.Duration(now-peer.lastSeen))
+		}
+		if c.isActive(peer) && c.sharesFullDisk(peer) {
+			status.BothFull = true
 		}
 	}
 

@@ -105,17 +105,8 @@ func (h *handover) transferee(want uint64) (uint64, error) {
 		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority",
 			ErrNoSuccessor)
 	}
-	if h.diskHangs() && h.outOfSpace {
-		return 0, fmt.Errorf("%w: this member's disk is full, and no majority of the disks has space", ErrNoSuccessor)
-	}
 	return to, nil
 }
-
-// SetOutOfSpace sets whether this leader's disk has no space left, and no majority of the voters
-// has any. It then does not resign because its writes wait. A successor's would wait too, and on a
-// file system that copies on write it may be unable even to record its vote, so that no member
-// would serve reads any more.
-func (c *Core) SetOutOfSpace(outOfSpace bool) { c.handover.outOfSpace = outOfSpace }
 
 // quorumWithoutSelf reports whether the other active members with working disks can elect a leader
 // and commit. A member counts as active if this replica or the successor receives its messages.
@@ -134,7 +125,7 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 			peer := h.peers[id]
 			if !h.isActive(peer) || peer.blank {
 				silent++
-			} else if !peer.report.has(flagDiskHangs | flagRecovering) {
+			} else if !peer.report.has(flagDiskHangs|flagRecovering) && !h.sharesFullDisk(peer) {
 				able++
 			}
 		}

@@ -92,8 +92,9 @@ type Config struct {
 	Clock        Clock
 	// Seed randomizes the election timeouts.
 	Seed uint64
-	// Incomplete is core.Config.Incomplete.
-	Incomplete func() bool
+	// Incomplete and SharesFullDisk are as in core.Config.
+	Incomplete     func() bool
+	SharesFullDisk func(report []byte) bool
 	// MayBuffer and LossEntry are as in core.Config. Boot identifies the machine's current boot. If
 	// it is empty, this replica makes every entry durable before it acknowledges it.
 	MayBuffer func(entry []byte) bool
@@ -339,22 +340,23 @@ func load(cfg Config) (core.Config, error) {
 	})
 
 	return core.Config{
-		ID:            uint64(cfg.ID),
-		Peers:         durable.RaftIDs(cfg.Peers),
-		Timing:        cfg.Timing,
-		Log:           outlineLog{Log: cfg.Log},
-		State:         state,
-		MessageBytes:  cfg.MessageBytes,
-		InflightBytes: cfg.InflightBytes,
-		ApplyBytes:    cfg.ApplyBytes,
-		Logger:        cfg.Logger,
-		WitnessState:  cfg.WitnessState,
-		SyncTimeout:   cfg.SyncTimeout,
-		DiskTimeout:   cfg.DiskTimeout,
-		Solitary:      cfg.Solitary,
-		Incomplete:    cfg.Incomplete,
-		MayBuffer:     cfg.MayBuffer,
-		LossEntry:     cfg.LossEntry,
+		ID:             uint64(cfg.ID),
+		Peers:          durable.RaftIDs(cfg.Peers),
+		Timing:         cfg.Timing,
+		Log:            outlineLog{Log: cfg.Log},
+		State:          state,
+		MessageBytes:   cfg.MessageBytes,
+		InflightBytes:  cfg.InflightBytes,
+		ApplyBytes:     cfg.ApplyBytes,
+		Logger:         cfg.Logger,
+		WitnessState:   cfg.WitnessState,
+		SyncTimeout:    cfg.SyncTimeout,
+		DiskTimeout:    cfg.DiskTimeout,
+		Solitary:       cfg.Solitary,
+		Incomplete:     cfg.Incomplete,
+		SharesFullDisk: cfg.SharesFullDisk,
+		MayBuffer:      cfg.MayBuffer,
+		LossEntry:      cfg.LossEntry,
 	}, err
 }
 
@@ -569,11 +571,6 @@ func (r *Replica) News() *wait.Changes { return &r.news }
 // current leader remains the leader; use Transfer to move leadership.
 func (r *Replica) SetLowPriority(lowPriority bool) {
 	r.call(func(int64) { r.core.SetLowPriority(lowPriority) })
-}
-
-// SetOutOfSpace sets whether the disks are too full for a new leader; see Core.SetOutOfSpace.
-func (r *Replica) SetOutOfSpace(outOfSpace bool) {
-	r.call(func(int64) { r.core.SetOutOfSpace(outOfSpace) })
 }
 
 // SetBuffering sets whether this replica may acknowledge entries before they are durable and, as

@@ -2,6 +2,8 @@ package capacity
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
@@ -77,5 +79,35 @@ func TestLacksOnlyInodes(t *testing.T) {
 		if got := fast.FastLacksOnlyInodes(); got != tt.want {
 			t.Errorf("%s, on a fast part: got %t, want %t", tt.name, got, tt.want)
 		}
+	}
+}
+
+func TestSharesFullDisk(t *testing.T) {
+	const total = 1 << 30
+	empty := peerreport.Space{Total: total, Exhausted: true}
+	belowFloor := peerreport.Space{Total: total, Free: floorBytes - 1, Exhausted: true}
+	emptyFast := peerreport.Space{Total: total, Free: total, Exhausted: true, Fast: peerreport.FastSpace{Total: total}}
+
+	for _, tt := range []struct {
+		name       string
+		refusedAgo time.Duration
+		peer       peerreport.Space
+		want       bool
+	}{
+		{"both have nothing left", 0, empty, true},
+		{"the peer's fast part has nothing left", 0, emptyFast, true},
+		{"the peer can still log removals", 0, belowFloor, false},
+		{"the peer is a witness", 0, peerreport.Space{}, false},
+		{"this disk has stopped responding", refusalReportTime, empty, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			parts := Parts{Data: new(Disk)}
+			parts.Data.refusedAt.Store(new(time.Now()))
+			time.Sleep(tt.refusedAgo)
+
+			if got := parts.SharesFullDisk((&peerreport.Report{Space: tt.peer}).Encode()); got != tt.want {
+				t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+			}
+		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume/schema"
 )
 
@@ -22,6 +23,22 @@ func (p Parts) Metadata() *Disk {
 		return p.Fast
 	}
 	return p.Data
+}
+
+// SharesFullDisk implements core.Config.SharesFullDisk for an encoded peerreport.Report. It goes by
+// refused writes and not by the free space, so that a nearly full disk that hangs counts as hung.
+func (p Parts) SharesFullDisk(encoded []byte) bool {
+	if !p.Data.RecentlyRefusedWrite() && !p.Metadata().RecentlyRefusedWrite() {
+		return false
+	}
+
+	// A disk that is exhausted but has some space left can still record a vote and log removals.
+	report, _ := peerreport.Decode(encoded)
+	free := report.Free
+	if report.Fast.Total > 0 {
+		free = report.Fast.Free
+	}
+	return report.Exhausted && free < floorBytes/2
 }
 
 // Size returns the bytes of both parts together, for Shortages. An unknown size counts as 0.

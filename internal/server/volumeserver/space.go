@@ -63,7 +63,6 @@ type space struct {
 	decided       wait.Changes // signaled by each verdict
 	awaitsReports atomic.Bool  // a request in awaitLog is waiting for reports
 	logLimit      atomic.Int64 // the bytes that the log's files should not exceed
-	outOfSpace    atomic.Bool  // the last argument of Member.SetOutOfSpace
 	// checkpointAt is when the running checkpoint began, or nil.
 	checkpointAt atomic.Pointer[time.Time]
 
@@ -132,14 +131,8 @@ func (sp *space) check() {
 	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(measured peerreport.Space) {
 		sp.own.Store(&measured)
 		sp.reporter.send()
-
-		outOfSpace := false
 		if sp.replica.Serving() {
-			verdict := sp.decide(sp.replica.Status())
-			outOfSpace = verdict.Exhausted && measured.Exhausted
-		}
-		if sp.outOfSpace.Swap(outOfSpace) != outOfSpace {
-			sp.replica.SetOutOfSpace(outOfSpace)
+			sp.decide(sp.replica.Status())
 		}
 	})
 	if err != nil {
