@@ -21,6 +21,12 @@ const (
 	// ceilingSlack lets the last write pass the reserve, so that a volume that refuses growth is
 	// also reported as full.
 	ceilingSlack = 2 << 20
+	// maxBrimMargin is the most that overwrites leave free above the floor, however large the
+	// reserve is.
+	maxBrimMargin = 8 * KeptFree
+	// MostKeptByCopy limits the part of the reserve that a replica leaves free while it is being
+	// rebuilt. It is below maxBrimMargin, so that a volume at its brim fits on an equal disk.
+	MostKeptByCopy = maxBrimMargin * 3 / 4
 	// removalTrickle is what removals may copy for snapshots between two checks, however full the
 	// disk is. Compactions free the originals much faster than that.
 	removalTrickle = 256 << 10
@@ -443,7 +449,7 @@ func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, load *Load,
 	usageLeaving := func(bytes uint64) uint64 { return max(used+free, bytes+1) - bytes }
 
 	// Overwrites and removals may use a part of the reserve, but stay clear of the floor.
-	brimMargin := min((need.reserve-need.floor)/2, 8*KeptFree)
+	brimMargin := min((need.reserve-need.floor)/2, maxBrimMargin)
 	freeAtBrim := need.floor + brimMargin
 	space.Brim = usageLeaving(freeAtBrim)
 

@@ -338,6 +338,7 @@ func (s *Server) connectStorage(cfg *Config) {
 	s.peerSpace = &peerSpace{
 		environment:   s.environment,
 		metadataBytes: s.files.disk.MetadataBytes,
+		ownSpace:      s.space.own.Load,
 		volume:        s.volume,
 		wal:           s.wal,
 		replica:       s.replica,

@@ -110,12 +110,21 @@ type peerSpace struct {
 	fullNodes fullNodes
 	// metadataBytes is diskstore.Disk.MetadataBytes.
 	metadataBytes func() (all, live uint64)
+	// ownSpace returns the last measurement of this node's disks.
+	ownSpace func() *peerreport.Space
 	// kick wakes the leader's loops.
 	kick func()
 
 	// waitMu is held while the leader waits for a node to have space for a snapshot. Only one
 	// snapshot may wait at a time, so that other snapshots can still be sent.
 	waitMu sync.Mutex
+}
+
+// keptByCopy returns the bytes that a new replica must leave free, given those that the leader's
+// disk has free. A full volume must fit on a disk of the same size, so a replica may take half of
+// the reserve, and more if overwrites have already used some of it.
+func keptByCopy(reserve, leaderFree uint64) uint64 {
+	return max(min(reserve, leaderFree)/2, capacity.KeptFree)
 }
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are. hasLog
@@ -125,9 +134,7 @@ func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
 	footprint := ps.volume.Footprint()
 	used := capacity.LeastCopy(footprint.Used, footprint.Files, allMetadata, metadata)
 
-	// A full volume must fit on a disk of the same size, so a replica may take a part of the
-	// reserve.
-	overhead := max(uint64(ps.spec.Load().Reserve)/2, capacity.KeptFree)
+	overhead := keptByCopy(uint64(ps.spec.Load().Reserve), ps.ownSpace().Free)
 	logText := ""
 	if !hasLog {
 		// A new log starts with two segments.
@@ -148,15 +155,20 @@ func (ps *peerSpace) splitShortfall(free, fastFree, fastTotal uint64, hasLog boo
 	reserve := uint64(ps.spec.Load().Reserve)
 	allMetadata, metadata := ps.metadataBytes()
 	footprint := ps.volume.Footprint()
+	own := ps.ownSpace()
 
 	data := capacity.LeastFileData(footprint.Used, footprint.Files, allMetadata)
-	need := data + max(reserve/2, capacity.KeptFree)
+	need := data + keptByCopy(reserve, own.Free)
 	if free < need {
 		return fmt.Sprintf("at most %s is free, and a copy needs %s: the file data (%s), and the space kept free",
 			humanize.IBytes(free), humanize.IBytes(need), humanize.IBytes(data))
 	}
 
-	need = metadata + max(capacity.FastReserve(reserve, fastTotal)/2, capacity.KeptFree)
+	ownFast := own.Free
+	if own.Fast.Total > 0 {
+		ownFast = own.Fast.Free
+	}
+	need = metadata + keptByCopy(capacity.FastReserve(reserve, fastTotal), ownFast)
 	if !hasLog {
 		need += uint64(2 * ps.wal.Stats().FirstBytes)
 	}

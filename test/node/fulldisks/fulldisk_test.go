@@ -395,18 +395,13 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			c.AwaitInSync(3)
 		},
 		func() {
-			rebuild := cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}
-			c.MustDo(cluster.Command{RebuildCopy: &rebuild})
-			var status api.Status
-			nodetest.Await(t, func() bool {
-				state, err := c.Leader().API().State(c.Context())
-				status, _ = admin.Status(c.Context(), false)
-				if err != nil {
-					return false
+			// With the smallest reserve, overwrites can take the space that a new copy must leave.
+			rebuildCopy(c, func() {
+				if len(snapshots) > 0 {
+					deleteOldest()
+					time.Sleep(time.Second)
 				}
-				v := state.Volume("v")
-				return len(v.Rebuild) == 0 && len(v.Former) == 0 && status.Volumes[0].Safety == api.SafetyFull
-			}, func() string { return fmt.Sprint("the rebuild does not end: ", status.Warnings()) })
+			})
 		},
 	}
 

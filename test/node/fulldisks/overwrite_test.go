@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -244,4 +245,70 @@ func TestRemovalsSpareNeighbors(t *testing.T) {
 			}
 		})
 	}
+}
+
+// rebuildCopy discards a follower's copy, and waits until the volume has three copies again. It
+// calls relieve whenever the status says that the copy lacks space.
+func rebuildCopy(c *nodetest.Cluster, relieve func()) {
+	c.T.Helper()
+	rebuild := cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}
+	c.MustDo(cluster.Command{RebuildCopy: &rebuild})
+
+	var status api.Status
+	nodetest.Await(c.T, func() bool {
+		state, err := c.Leader().API().State(c.Context())
+		status, _ = c.Nodes[0].API().Status(c.Context(), false /* local */)
+		if err != nil {
+			return false
+		}
+		if slices.ContainsFunc(status.Alerts, func(alert api.Alert) bool { return alert.Code == "no-space" }) {
+			relieve()
+		}
+
+		v := state.Volume("v")
+		return len(v.Rebuild) == 0 && len(v.Former) == 0 && status.Volumes[0].Safety == api.SafetyFull
+	}, func() string { return fmt.Sprint("the rebuild does not end: ", status.Warnings()) })
+}
+
+// TestRebuildDeepInReserve leaves as little of the default reserve as overwrites and removals can.
+// A copy must still fit on a disk of the same size.
+func TestRebuildDeepInReserve(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Tmpfs: "size=340m"})
+		c.MustWrite(c.Mount("3", "/data"), "table", seed.Bytes(t, 64<<20))
+		c.ChangeVolume(func(v *config.VolumeSpec) { v.Reserve = 1 << 30 })
+
+		rebuildCopy(c, func() { t.Fatal("the status says that the copy does not fit") })
+		c.ExpectEqualReplicas()
+	})
+}
+
+// TestRebuildDeepInSmallestReserve has overwrites take so much of the smallest reserve that a new
+// copy has to wait. Deleting the snapshot must be enough to let it finish.
+func TestRebuildDeepInSmallestReserve(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const size = 40 << 20
+		c := nodetest.NewWithVolume(t, nodetest.Options{Tmpfs: "size=200m"})
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "table", make([]byte, size))
+		takeSnapshot(c, "s")
+		fill(c, 0 /* off */, 1<<20, 1)
+		done := overwriteAside(c, client, "table", bytes.Repeat([]byte{1}, size))
+		awaitWaitingWrites(c)
+
+		// A little more is gone, as after removals.
+		for _, node := range c.Nodes {
+			c.Must(os.WriteFile(node.Dir+"/other", make([]byte, 10<<20), 0o600))
+		}
+
+		deleteSnapshot := sync.OnceFunc(func() {
+			snapshot := api.DeleteSnapshotOptions{Path: "/data", Name: "s"}
+			_, err := c.Leader().API().DeleteSnapshots(c.Context(), "v", snapshot)
+			c.Must(err)
+		})
+		rebuildCopy(c, deleteSnapshot)
+		deleteSnapshot()
+		c.Must(<-done)
+		c.ExpectEqualReplicas()
+	})
 }
