@@ -24,9 +24,6 @@ const (
 	// maxBrimMargin is the most that overwrites leave free above the floor, however large the
 	// reserve is.
 	maxBrimMargin = 8 * KeptFree
-	// MostKeptByCopy limits the part of the reserve that a replica leaves free while it is being
-	// rebuilt. It is below maxBrimMargin, so that a volume at its brim fits on an equal disk.
-	MostKeptByCopy = maxBrimMargin * 3 / 4
 	// removalTrickle is what removals may copy for snapshots between two checks, however full the
 	// disk is. Compactions free the originals much faster than that.
 	removalTrickle = 256 << 10
@@ -302,6 +299,10 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 // MinFree returns the free bytes that copies and reservations must leave, so that the replicas on
 // the disk can go on working.
 func (d *Disk) MinFree() uint64 { return KeptFree + d.metadataBytes.Load() }
+
+// KeptByFetch returns the bytes of a reserve that a replica leaves free while it fetches missing
+// blocks. It is less than overwrites leave, so that a volume at its brim fits on an equal disk.
+func KeptByFetch(reserve uint64) uint64 { return min(reserve/4, maxBrimMargin*3/4) }
 
 // Check measures the disk, passes what the replica has room for to report, and then limits the
 // replica's log to its share of the free space. reserve is the number of bytes that the volume is

@@ -42,6 +42,31 @@ const (
 type fullNodes struct {
 	mu    sync.Mutex
 	nodes map[uint64]finding
+	// partial holds the nodes that have run out of space while they were fetching file data.
+	partial map[uint64]partialCopy
+}
+
+// partialCopy describes a replica that was taken out of the group for lack of space. It does not
+// learn there that clients remove files, so the leader lets it catch up once it would fit.
+type partialCopy struct {
+	missing   uint64 // the bytes that it had yet to fetch
+	catchUpTo uint64 // the index up to which its lack of space is disregarded
+}
+
+func (c *fullNodes) partialCopy(node uint64) partialCopy {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.partial[node]
+}
+
+func (c *fullNodes) setPartialCopy(node uint64, partial partialCopy) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.partial == nil {
+		c.partial = map[uint64]partialCopy{}
+	}
+	c.partial[node] = partial
 }
 
 // finding is the result of checking a node's space.
@@ -124,7 +149,7 @@ type peerSpace struct {
 // disk has free. A full volume must fit on a disk of the same size, so a replica may take half of
 // the reserve, and more if overwrites have already used some of it.
 func keptByCopy(reserve, leaderFree uint64) uint64 {
-	return max(min(reserve, leaderFree)/2, capacity.KeptFree)
+	return max(min(reserve, leaderFree)/2, capacity.KeptByFetch(reserve), capacity.KeptFree)
 }
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are. hasLog
@@ -187,7 +212,7 @@ func (ps *peerSpace) peerShortfall(peer *core.PeerStatus) string {
 	switch {
 	case !ok || !peer.Active:
 		return ""
-	case report.NoSpace:
+	case report.NoSpace && !ps.isCatchingUp(peer):
 		free := humanize.IBytes(report.Free) + " is free now"
 		if report.Fast.Total > 0 {
 			free += " for file data and " + humanize.IBytes(report.Fast.Free) + capacity.OnFastPart
@@ -236,7 +261,7 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 			reported = fault.Detail
 		}
 
-		if hasLog && reported != "" {
+		if hasLog && reported != "" && !ps.readmit(node, vol) {
 			return reported
 		}
 		if vol.Raft.Applied > 0 {
@@ -261,6 +286,29 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 		return cmp.Or(ps.splitShortfall(disk.FreeBytes, fast.FreeBytes, fast.TotalBytes, hasLog), reported)
 	}
 	return cmp.Or(ps.shortfall(disk.FreeBytes, hasLog), reported)
+}
+
+// readmit reports whether the volume has shrunk by as much as a node's partial copy lacks, and if
+// so lets that copy catch up. reported is the node's own status of the volume.
+func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
+	// A new leader does not know what is missing, and learns it from one attempt.
+	const leastShrinkage = 1 << 20
+	partial := ps.fullNodes.partialCopy(node)
+	used, _ := ps.volume.Usage()
+	wouldFit := used+max(partial.missing, leastShrinkage) <= reported.UsedBytes
+	hasRoomForLog := reported.Space.FreeBytes > capacity.KeptFree
+	if !wouldFit || !hasRoomForLog {
+		return false
+	}
+
+	partial.catchUpTo = ps.volume.Applied()
+	ps.fullNodes.setPartialCopy(node, partial)
+	return true
+}
+
+// isCatchingUp reports whether a member has yet to apply the entries for which it was readmitted.
+func (ps *peerSpace) isCatchingUp(peer *core.PeerStatus) bool {
+	return peer.Applied < ps.fullNodes.partialCopy(peer.ID.Node()).catchUpTo
 }
 
 // note records why a node has no space for its replica, or "" if it is not known to lack any. When
@@ -311,7 +359,8 @@ func (ps *peerSpace) lacksSpace(ctx context.Context, raft *core.Status, id trans
 		// An active learner reports a shortage itself.
 		peer := &raft.Peers[active]
 		report, ok := peerreport.Decode(peer.Report)
-		if peer.Learner && ok && report.NoSpace {
+		if peer.Learner && ok && report.NoSpace && !ps.isCatchingUp(peer) {
+			ps.fullNodes.setPartialCopy(node, partialCopy{missing: report.Missing})
 			why = ps.peerShortfall(peer)
 			ps.note(node, why)
 		}

@@ -212,7 +212,7 @@ func (in *intake) awaitApply() {
 // records whether the fetching is stalled, and tells the leader when that changes.
 func (in *intake) mayFetch() bool {
 	const fetchBytes = filedata.MaxSupplyBlocks * content.BlockBytes
-	need := max(in.disk.MinFree()+2*fetchBytes, min(in.space.own.Load().Reserve/4, capacity.MostKeptByCopy))
+	need := max(in.disk.MinFree()+2*fetchBytes, capacity.KeptByFetch(in.space.own.Load().Reserve))
 
 	// If the space is unknown, the fetch is attempted.
 	stalled := false

@@ -286,6 +286,11 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	admin := c.Nodes[0].API()
 	noise := seed.Bytes(t, 4<<20)
 
+	spareFile := func(n *nodetest.Node) string { return filepath.Join(smallerPart(t, n), "spare") }
+	for _, n := range c.Nodes {
+		c.Must(os.WriteFile(spareFile(n), bytes.Repeat(noise, 8), 0o600))
+	}
+
 	second := c.SpecAt("w", c.Network+".101:12049")
 	second.Exports = append(second.Exports, second.Exports[0])
 	second.Exports[1].Path = "/mirror"
@@ -396,12 +401,8 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		},
 		func() {
 			// With the smallest reserve, overwrites can take the space that a new copy must leave.
-			rebuildCopy(c, func() {
-				if len(snapshots) > 0 {
-					deleteOldest()
-					time.Sleep(time.Second)
-				}
-			})
+			// The administrator then frees some on that node, as the alert says.
+			rebuildCopy(c, func(n *nodetest.Node) { c.Must(os.RemoveAll(spareFile(n))) })
 		},
 	}
 

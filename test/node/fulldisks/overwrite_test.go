@@ -248,10 +248,11 @@ func TestRemovalsSpareNeighbors(t *testing.T) {
 }
 
 // rebuildCopy discards a follower's copy, and waits until the volume has three copies again. It
-// calls relieve whenever the status says that the copy lacks space.
-func rebuildCopy(c *nodetest.Cluster, relieve func()) {
+// calls relieve with that follower whenever the status says that the copy lacks space.
+func rebuildCopy(c *nodetest.Cluster, relieve func(*nodetest.Node)) {
 	c.T.Helper()
-	rebuild := cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}
+	follower := c.Other(c.Leader())
+	rebuild := cluster.RebuildCopy{Volume: "v", Node: follower.Name, Discard: true}
 	c.MustDo(cluster.Command{RebuildCopy: &rebuild})
 
 	var status api.Status
@@ -262,7 +263,7 @@ func rebuildCopy(c *nodetest.Cluster, relieve func()) {
 			return false
 		}
 		if slices.ContainsFunc(status.Alerts, func(alert api.Alert) bool { return alert.Code == "no-space" }) {
-			relieve()
+			relieve(follower)
 		}
 
 		v := state.Volume("v")
@@ -278,7 +279,7 @@ func TestRebuildDeepInReserve(t *testing.T) {
 		c.MustWrite(c.Mount("3", "/data"), "table", seed.Bytes(t, 64<<20))
 		c.ChangeVolume(func(v *config.VolumeSpec) { v.Reserve = 1 << 30 })
 
-		rebuildCopy(c, func() { t.Fatal("the status says that the copy does not fit") })
+		rebuildCopy(c, func(*nodetest.Node) { t.Fatal("the status says that the copy does not fit") })
 		c.ExpectEqualReplicas()
 	})
 }
@@ -306,9 +307,40 @@ func TestRebuildDeepInSmallestReserve(t *testing.T) {
 			_, err := c.Leader().API().DeleteSnapshots(c.Context(), "v", snapshot)
 			c.Must(err)
 		})
-		rebuildCopy(c, deleteSnapshot)
+		rebuildCopy(c, func(*nodetest.Node) { deleteSnapshot() })
 		deleteSnapshot()
 		c.Must(<-done)
 		c.ExpectEqualReplicas()
+	})
+}
+
+// TestStalledRebuildResumes has a new copy run out of space halfway, so that it leaves the Raft
+// group. It must come back and finish once clients have removed enough.
+func TestStalledRebuildResumes(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Tmpfs: "size=400m"})
+		client := c.Mount("3", "/data")
+		kept := seed.Bytes(t, 8<<20)
+		c.MustWrite(client, "junk", make([]byte, 64<<20))
+		c.MustWrite(client, "kept", kept)
+		c.ChangeVolume(func(v *config.VolumeSpec) {
+			v.Reserve = 1 << 30
+			v.RebuildRate = 1 << 20
+		})
+
+		node := c.Other(c.Leader())
+		c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: node.Name, Discard: true}})
+		halfway := func(r api.ReplicaStatus) bool { return r.MissingBytes > 0 && r.MissingBytes < 36<<20 }
+		c.AwaitStatus(c.Leader(), func(s *api.Status) bool {
+			return slices.ContainsFunc(s.Volumes[0].Replicas, halfway)
+		})
+		c.Must(os.WriteFile(node.Dir+"/other", make([]byte, 140<<20), 0o600))
+		awaitOnly(c, "no-space", "volume-full")
+		time.Sleep(time.Minute)
+
+		c.Must(client.Remove(c.Context(), client.Root(), "junk"))
+		c.AwaitStatus(c.Leader(), func(s *api.Status) bool { return s.Volumes[0].Safety == api.SafetyFull })
+		c.ExpectEqualReplicas()
+		c.MustRead(client, "kept", kept)
 	})
 }
