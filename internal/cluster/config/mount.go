@@ -116,7 +116,8 @@ func (v *VolumeSpec) tlsName(known ServerNames) string {
 
 	for _, name := range known.Certified {
 		isHostName := net.ParseIP(name) == nil && !strings.Contains(name, "*")
-		isLocal := strings.HasPrefix(strings.ToLower(name), "localhost") // or localhost4.localdomain4
+		host, _, _ := strings.Cut(strings.ToLower(name), ".")
+		isLocal := host == "localhost" || host == "localhost4" || host == "localhost6"
 		if isHostName && !isLocal {
 			return name
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
 )
 
@@ -38,8 +39,14 @@ func (n *Node) updateBlocking(view *View, members *survey) {
 }
 
 // leavingHelps reports whether more Raft groups wait for this node's disks than would stop without
-// this node, because the other one has no usable member of them or no space to take over.
+// this node, because the other one has no usable member of them.
 func (n *Node) leavingHelps(members *survey) bool {
+	// The cluster's group has no reports of space, but is likely to wait for the same reason.
+	anyBothFull := false
+	for _, status := range members.status {
+		anyBothFull = anyBothFull || status.BothFull
+	}
+
 	var waiting, stopping int
 	paired := members.paired()
 	for id, status := range members.status {
@@ -48,8 +55,8 @@ func (n *Node) leavingHelps(members *survey) bool {
 			if !status.DiskHangs {
 				stopping++
 			}
-		case status.BothFull:
-			stopping++
+		case status.BothFull, anyBothFull && id == cluster.OwnGroup:
+			// It would wait for space on the other node as well.
 		case status.DiskHangs && slices.Contains(paired, id) && !slices.Contains(n.lastResponse.Alone, id):
 			waiting++
 		}
@@ -57,15 +64,17 @@ func (n *Node) leavingHelps(members *survey) bool {
 	return waiting > stopping
 }
 
-// Dispensable reports whether the other node could continue every Raft group without this one. It
-// calls no Member, so it does not block if the disk hangs.
+// Dispensable reports whether the other node could continue without this one, with more of this
+// node's Raft groups than would stop. It calls no Member, so it does not block if the disk hangs.
 func (n *Node) Dispensable(view *View) bool {
+	stopping := 0
 	for _, id := range n.lastResponse.Unusable {
 		if view.Members[id] != nil {
-			return false
+			stopping++
 		}
 	}
-	return n.otherIsFit(view)
+	continuing := len(view.Members) - stopping
+	return continuing > stopping && n.otherIsFit(view)
 }
 
 // otherIsFit reports whether the other node could continue alone with the members that it has.

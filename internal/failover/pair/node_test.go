@@ -155,6 +155,12 @@ func TestBothDisksFull(t *testing.T) {
 	if node.diskIsBlocking() {
 		t.Error("the node leaves, although the other has no space either")
 	}
+
+	view.Members[2] = staticMember{status: hung}
+	node.updateBlocking(view, node.poll(view))
+	if !node.diskIsBlocking() {
+		t.Error("the node stays, although another of its disks hangs")
+	}
 }
 
 // TestHungDiskBesideUnusableCopy has a node whose disk hangs while the other lacks some copies.

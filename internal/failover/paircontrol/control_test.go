@@ -44,16 +44,18 @@ func TestDecisionHangs(t *testing.T) {
 	}{
 		{"the other node is not fit", pair.Response{}, false},
 		{"it is fit", pair.Response{Fit: true}, true},
-		{"it lacks a copy that this node has", pair.Response{Fit: true, Unusable: []uint32{1}}, false},
-		{"it lacks a copy that this node lacks too", pair.Response{Fit: true, Unusable: []uint32{2}}, true},
+		{"it lacks one of this node's copies", pair.Response{Fit: true, Unusable: []uint32{1}}, true},
+		{"it lacks most of them", pair.Response{Fit: true, Unusable: []uint32{1, 2}}, false},
+		{"it lacks copies that this node lacks too", pair.Response{Fit: true, Unusable: []uint32{3, 4}}, true},
 	} {
+		members := map[uint32]pair.Member{cluster.OwnGroup: idleMember{}, 1: idleMember{}, 2: idleMember{}}
 		synctest.Test(t, func(t *testing.T) {
 			failed := make(chan error, 1)
 			c := New(Config{
 				Self:     1,
 				Clock:    newClock(),
 				Cluster:  twoNodes{},
-				Members:  func() map[uint32]pair.Member { return map[uint32]pair.Member{1: idleMember{}} },
+				Members:  func() map[uint32]pair.Member { return members },
 				Unusable: func() []uint32 { return nil },
 				Mute:     func() {},
 				Fail:     func(err error) { failed <- err },

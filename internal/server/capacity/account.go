@@ -301,8 +301,14 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 func (d *Disk) MinFree() uint64 { return KeptFree + d.metadataBytes.Load() }
 
 // KeptByFetch returns the bytes of a reserve that a replica leaves free while it fetches missing
-// blocks. It is less than overwrites leave, so that a volume at its brim fits on an equal disk.
-func KeptByFetch(reserve uint64) uint64 { return min(reserve/4, maxBrimMargin*3/4) }
+// blocks. It is less than overwrites leave, so that a volume at its brim fits on an equal disk,
+// unless the overwrites of other volumes on the disk need that space.
+func KeptByFetch(reserve uint64, hasNeighbors bool) uint64 {
+	if hasNeighbors {
+		return reserve / 4
+	}
+	return min(reserve/4, maxBrimMargin*3/4)
+}
 
 // Check measures the disk, passes what the replica has room for to report, and then limits the
 // replica's log to its share of the free space. reserve is the number of bytes that the volume is

@@ -35,6 +35,10 @@ const (
 	spaceTimeout = 30 * time.Second
 	// reportTimeout is how long to wait for a member's first report.
 	reportTimeout = 2 * time.Second
+	// catchUpTimeout is how long a readmitted partial copy may take to catch up, and
+	// readmitInterval is how often it may try.
+	catchUpTimeout  = 5 * time.Minute
+	readmitInterval = 10 * time.Minute
 )
 
 // fullNodes is the leader's record of the nodes that are due to receive a replica but have no space
@@ -49,8 +53,10 @@ type fullNodes struct {
 // partialCopy describes a replica that was taken out of the group for lack of space. It does not
 // learn there that clients remove files, so the leader lets it catch up once it would fit.
 type partialCopy struct {
-	missing   uint64 // the bytes that it had yet to fetch
-	catchUpTo uint64 // the index up to which its lack of space is disregarded
+	missing uint64 // the bytes that it had yet to fetch
+	// From readmittedAt on, its lack of space is disregarded until it has applied catchUpTo.
+	readmittedAt time.Time
+	catchUpTo    uint64
 }
 
 func (c *fullNodes) partialCopy(node uint64) partialCopy {
@@ -149,7 +155,7 @@ type peerSpace struct {
 // disk has free. A full volume must fit on a disk of the same size, so a replica may take half of
 // the reserve, and more if overwrites have already used some of it.
 func keptByCopy(reserve, leaderFree uint64) uint64 {
-	return max(min(reserve, leaderFree)/2, capacity.KeptByFetch(reserve), capacity.KeptFree)
+	return max(min(reserve, leaderFree)/2, capacity.KeptByFetch(reserve, false /* neighbors */), capacity.KeptFree)
 }
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are. hasLog
@@ -291,24 +297,27 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 // readmit reports whether the volume has shrunk by as much as a node's partial copy lacks, and if
 // so lets that copy catch up. reported is the node's own status of the volume.
 func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
-	// A new leader does not know what is missing, and learns it from one attempt.
+	// A new leader does not know what is missing, and makes an attempt.
 	const leastShrinkage = 1 << 20
 	partial := ps.fullNodes.partialCopy(node)
 	used, _ := ps.volume.Usage()
 	wouldFit := used+max(partial.missing, leastShrinkage) <= reported.UsedBytes
 	hasRoomForLog := reported.Space.FreeBytes > capacity.KeptFree
-	if !wouldFit || !hasRoomForLog {
+	if !wouldFit || !hasRoomForLog || time.Since(partial.readmittedAt) < readmitInterval {
 		return false
 	}
 
+	partial.readmittedAt = time.Now()
 	partial.catchUpTo = ps.volume.Applied()
 	ps.fullNodes.setPartialCopy(node, partial)
 	return true
 }
 
-// isCatchingUp reports whether a member has yet to apply the entries for which it was readmitted.
+// isCatchingUp reports whether a member has yet to apply the entries for which it was readmitted,
+// and still has time for that.
 func (ps *peerSpace) isCatchingUp(peer *core.PeerStatus) bool {
-	return peer.Applied < ps.fullNodes.partialCopy(peer.ID.Node()).catchUpTo
+	partial := ps.fullNodes.partialCopy(peer.ID.Node())
+	return peer.Applied < partial.catchUpTo && time.Since(partial.readmittedAt) < catchUpTimeout
 }
 
 // note records why a node has no space for its replica, or "" if it is not known to lack any. When
@@ -360,7 +369,10 @@ func (ps *peerSpace) lacksSpace(ctx context.Context, raft *core.Status, id trans
 		peer := &raft.Peers[active]
 		report, ok := peerreport.Decode(peer.Report)
 		if peer.Learner && ok && report.NoSpace && !ps.isCatchingUp(peer) {
-			ps.fullNodes.setPartialCopy(node, partialCopy{missing: report.Missing})
+			partial := ps.fullNodes.partialCopy(node)
+			partial.missing = report.Missing
+			ps.fullNodes.setPartialCopy(node, partial)
+
 			why = ps.peerShortfall(peer)
 			ps.note(node, why)
 		}

@@ -212,7 +212,8 @@ func (in *intake) awaitApply() {
 // records whether the fetching is stalled, and tells the leader when that changes.
 func (in *intake) mayFetch() bool {
 	const fetchBytes = filedata.MaxSupplyBlocks * content.BlockBytes
-	need := max(in.disk.MinFree()+2*fetchBytes, capacity.KeptByFetch(in.space.own.Load().Reserve))
+	own := in.space.own.Load()
+	need := max(in.disk.MinFree()+2*fetchBytes, capacity.KeptByFetch(own.Reserve, own.HasNeighbors))
 
 	// If the space is unknown, the fetch is attempted.
 	stalled := false
