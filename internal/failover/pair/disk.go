@@ -16,8 +16,8 @@ import (
 // DiskTimeout returns how long a node's disk may block the pair.
 func (v *View) DiskTimeout() time.Duration { return 2 * v.GroupLease }
 
-// fit reports whether this node could continue alone: it is missing no data, its disk works, and it
-// may fence. See Response.Fit.
+// fit reports whether this node could continue alone with the members that it has: none is behind,
+// their disks work, and the node may fence. See Response.Fit.
 func (n *Node) fit(view *View, members *survey) bool {
 	for _, status := range members.status {
 		if status.DiskHangs || status.State == core.PairBehind {

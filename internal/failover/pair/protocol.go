@@ -26,7 +26,7 @@ type Response struct {
 	// Unusable is the responding node's View.Unusable. The node holds no voucher for those groups,
 	// and accepts none that it has asked for until now.
 	Unusable []uint32 `json:"unusable,omitempty"`
-	// Fit means that the node is missing no data and its disk works.
+	// Fit means that the node could continue alone in all groups but those in Unusable.
 	Fit bool `json:"fit,omitempty"`
 	// Leaving means that the node is shutting down and will not continue alone in this incarnation.
 	Leaving bool `json:"leaving,omitempty"`

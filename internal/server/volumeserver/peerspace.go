@@ -59,6 +59,22 @@ type partialCopy struct {
 	catchUpTo    uint64
 }
 
+// mayRetry reports whether the volume has shrunk by as much as the copy lacks, and another attempt
+// is due. used is the volume's usage now, and reported is the status of the copy.
+func (p partialCopy) mayRetry(used uint64, reported *api.VolumeStatus) bool {
+	// A new leader does not know what is missing, and makes an attempt.
+	const leastShrinkage = 1 << 20
+	wouldFit := used+max(p.missing, leastShrinkage) <= reported.UsedBytes
+	hasRoomForLog := reported.Space.FreeBytes > capacity.KeptFree
+	return wouldFit && hasRoomForLog && time.Since(p.readmittedAt) >= readmitInterval
+}
+
+// isCatchingUp reports whether the copy has yet to apply the entries for which it was readmitted,
+// and still has time for that. applied is its applied index.
+func (p partialCopy) isCatchingUp(applied uint64) bool {
+	return applied < p.catchUpTo && time.Since(p.readmittedAt) < catchUpTimeout
+}
+
 func (c *fullNodes) partialCopy(node uint64) partialCopy {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -267,8 +283,10 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 			reported = fault.Detail
 		}
 
-		if hasLog && reported != "" && !ps.readmit(node, vol) {
-			return reported
+		if hasLog && reported != "" {
+			if readmitted := ps.readmit(node, vol); !readmitted {
+				return reported
+			}
 		}
 		if vol.Raft.Applied > 0 {
 			// The node has been a member, so its old data takes some of the space. peerShortfall
@@ -294,16 +312,12 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	return cmp.Or(ps.shortfall(disk.FreeBytes, hasLog), reported)
 }
 
-// readmit reports whether the volume has shrunk by as much as a node's partial copy lacks, and if
-// so lets that copy catch up. reported is the node's own status of the volume.
+// readmit lets a node's partial copy catch up if it would fit now, and reports whether it has done
+// so. reported is the node's own status of the volume.
 func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
-	// A new leader does not know what is missing, and makes an attempt.
-	const leastShrinkage = 1 << 20
 	partial := ps.fullNodes.partialCopy(node)
 	used, _ := ps.volume.Usage()
-	wouldFit := used+max(partial.missing, leastShrinkage) <= reported.UsedBytes
-	hasRoomForLog := reported.Space.FreeBytes > capacity.KeptFree
-	if !wouldFit || !hasRoomForLog || time.Since(partial.readmittedAt) < readmitInterval {
+	if !partial.mayRetry(used, reported) {
 		return false
 	}
 
@@ -313,11 +327,10 @@ func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
 	return true
 }
 
-// isCatchingUp reports whether a member has yet to apply the entries for which it was readmitted,
-// and still has time for that.
+// isCatchingUp reports whether a member is a readmitted partial copy whose lack of space is
+// disregarded for now.
 func (ps *peerSpace) isCatchingUp(peer *core.PeerStatus) bool {
-	partial := ps.fullNodes.partialCopy(peer.ID.Node())
-	return peer.Applied < partial.catchUpTo && time.Since(partial.readmittedAt) < catchUpTimeout
+	return ps.fullNodes.partialCopy(peer.ID.Node()).isCatchingUp(peer.Applied)
 }
 
 // note records why a node has no space for its replica, or "" if it is not known to lack any. When

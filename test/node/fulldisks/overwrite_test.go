@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -302,13 +301,19 @@ func TestRebuildDeepInSmallestReserve(t *testing.T) {
 			c.Must(os.WriteFile(node.Dir+"/other", make([]byte, 10<<20), 0o600))
 		}
 
-		deleteSnapshot := sync.OnceFunc(func() {
+		deleted := false
+		rebuildCopy(c, func(*nodetest.Node) {
+			if deleted {
+				return
+			}
 			snapshot := api.DeleteSnapshotOptions{Path: "/data", Name: "s"}
 			_, err := c.Leader().API().DeleteSnapshots(c.Context(), "v", snapshot)
 			c.Must(err)
+			deleted = true
 		})
-		rebuildCopy(c, func(*nodetest.Node) { deleteSnapshot() })
-		deleteSnapshot()
+		if !deleted {
+			t.Fatal("the copy never waited for space, so the test shows nothing")
+		}
 		c.Must(<-done)
 		c.ExpectEqualReplicas()
 	})
