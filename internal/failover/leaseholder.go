@@ -139,6 +139,27 @@ func (t *LeaseHolder) KeepLeasesFrom(from, asked, lease time.Duration) {
 	}
 }
 
+const (
+	// stopDelay is how long one call of DelayStops is in effect.
+	stopDelay = time.Second
+	// minStopTime is the end of a lease that DelayStops leaves for stopping the group.
+	minStopTime = 500 * time.Millisecond
+)
+
+// DelayStops keeps the groups from stopping for a moment after the time asked, because KeepLeases
+// is about to renew their leases. The leader lease grows at once on slow machines, and the groups'
+// leases only after a commit. If the leader is lost in between, its lease ends so late that the
+// groups would begin to stop first.
+//
+// No lease becomes longer, so the watchdog is fed for no longer than the cluster expects.
+func (t *LeaseHolder) DelayStops(asked time.Duration) {
+	for _, r := range t.runs {
+		if asked < r.StopAt && !r.Order.Over {
+			r.StopAt = max(r.StopAt, min(asked+stopDelay, r.Until-minStopTime))
+		}
+	}
+}
+
 // extend renews the lease from asked, the time at which a request was sent. The group gets lease
 // plus its own Order.Extension, and the last third of lease is reserved for stopping the group. An
 // earlier renewal is never shortened.

@@ -113,6 +113,9 @@ func (p *pairFencer) step(ctx context.Context) {
 	if lease := cmp.Or(order.Keep, order.KeepEarlier); lease > 0 && sameDevice {
 		p.extendLeases(ctx, asked-order.Age, asked, lease)
 	}
+	if order.KeepSoon {
+		p.runner.call(ctx, func() { p.runner.leaseHolder.DelayStops(asked) })
+	}
 	if p.isBusy() {
 		return // only one device operation runs at a time
 	}

@@ -164,6 +164,13 @@ func (s *survey) unserved() bool {
 	return own.State == core.PairReady && own.UnservedFor > failover.KeepLeasesAfter
 }
 
+// soonUnserved reports whether the other node has fallen silent, and only the rest of a long leader
+// lease keeps the cluster from being unserved.
+func (s *survey) soonUnserved() bool {
+	own := s.status[cluster.OwnGroup]
+	return own.State == core.PairReady && own.SilentFor > failover.KeepLeasesAfter && !s.unserved()
+}
+
 // paired returns the groups in which this node has not continued alone.
 func (s *survey) paired() []uint32 {
 	return slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind])
@@ -343,6 +350,7 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 		order.KeepEarlier = view.GroupLease
 		order.Age = view.Now - n.lastAskedAt
 	}
+	order.KeepSoon = members.soonUnserved()
 
 	obeyed := n.isFencing() && report.Order == n.orderID
 	mayOrder := !n.isFencing() && view.Now >= n.retryAt

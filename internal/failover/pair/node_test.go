@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
 	"holdfast/internal/raft/core"
 )
 
@@ -58,6 +59,61 @@ func TestFollowerOfSlowLeaderKeepsGroups(t *testing.T) {
 		order, _ := follower.HandleReport(view, Report{})
 		if order.Keep != 0 || order.KeepEarlier != want || (want != 0 && view.Now-order.Age != asked) {
 			t.Errorf("unserved for %v: got %+v, want a lease of %v from the question on", unservedFor, order, want)
+		}
+	}
+}
+
+// TestLeaderLostAsTimingLengthens loses the leader when the leader lease has its greatest length,
+// and the group still has its shortest one, which was about to be renewed.
+func TestLeaderLostAsTimingLengthens(t *testing.T) {
+	const (
+		lease   = 6 * time.Second
+		lostAt  = time.Second
+		forGood = time.Hour
+	)
+	for name, tt := range map[string]struct {
+		silence time.Duration
+		stopsBy time.Duration // 0 if the group must keep running
+	}{
+		"lost":                       {silence: forGood},
+		"never silent, but no lease": {stopsBy: lease * 2 / 3},
+		"back, but no lease":         {silence: 4 * time.Second, stopsBy: lease - time.Second/2},
+	} {
+		var holder failover.LeaseHolder
+		holder.HandleAnswer(0, failover.Answer{For: lease, Groups: []failover.Order{{Spec: config.NewGroup("x"), Epoch: 1}}})
+		holder.Next(0)
+
+		node := New("b", 0)
+		var stoppedAt time.Duration
+		for now := lostAt; now < 20*time.Second && stoppedAt == 0; now += time.Second / 4 {
+			if len(holder.Next(now)) > 0 {
+				stoppedAt = now
+			}
+
+			status := core.PairStatus{State: core.PairReady}
+			if silentFor := now - lostAt; silentFor < tt.silence {
+				status.SilentFor = silentFor
+				status.UnservedFor = max(0, silentFor-config.MaxLease)
+			}
+			order, _ := node.HandleReport(&View{
+				Now:        now,
+				Device:     config.Fence{Agent: "fence_x"},
+				GroupLease: lease,
+				Members:    map[uint32]Member{cluster.OwnGroup: staticMember{status: status}},
+			}, Report{})
+			if order.Keep != 0 {
+				holder.KeepLeases(now, order.Keep)
+			}
+			if order.KeepSoon {
+				holder.DelayStops(now)
+			}
+		}
+
+		if stoppedAt != tt.stopsBy {
+			t.Errorf("%s: the group stops at %v, want %v (0 is never)", name, stoppedAt, tt.stopsBy)
+		}
+		if end := holder.LeaseEnd("x", 1); tt.stopsBy != 0 && end != lease {
+			t.Errorf("%s: the lease ends at %v, want %v", name, end, lease)
 		}
 	}
 }

@@ -81,4 +81,7 @@ type Order struct {
 	// because a runner of an earlier release would ignore Age.
 	KeepEarlier time.Duration `json:"keep_earlier_ns,omitempty"`
 	Age         time.Duration `json:"age_ns,omitempty"`
+	// KeepSoon means that Keep will follow unless the other node is heard from again. The groups
+	// should not begin to stop while their leases still leave time to wait for that.
+	KeepSoon bool `json:"keep_soon,omitempty"`
 }

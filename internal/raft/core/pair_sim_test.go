@@ -385,6 +385,9 @@ func (w *world) work(host *machine) {
 		w.checkNoLeader()
 		host.tenant.KeepLeases(w.now, orders.Keep)
 	}
+	if orders.KeepSoon {
+		host.tenant.DelayStops(w.now)
+	}
 	if orders.Fence == "" || orders.Fence == host.report.Order || host.fencing {
 		return
 	}
