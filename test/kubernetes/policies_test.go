@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestPolicies installs the chart into an API server without nodes, and tries to create pods.
+// TestPolicies installs the chart into an API server without nodes, and tries to create pods
+// and to restart the servers.
 func TestPolicies(t *testing.T) {
 	cache, err := os.UserCacheDir()
 	if err != nil {

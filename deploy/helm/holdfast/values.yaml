@@ -102,7 +102,8 @@ networkPolicy:
   # know those, so an empty list admits everyone. The port needs a login or a token.
   web: []                  # such as [{ipBlock: {cidr: 10.0.0.0/24}}]
 
-# Refuses new pods with host networking or an inline NFS volume, which could reach all claims.
+# Refuses new pods with host networking or an inline NFS volume, which could reach all claims. Also
+# keeps a rollout from stopping a second server pod.
 admissionPolicy:
   enabled: true
   # Also exempt are the chart's namespace, and those labeled pod-security.kubernetes.io/enforce=privileged.

@@ -20,7 +20,7 @@ await kubectl get --raw /readyz
 
 pod() { echo "{apiVersion: v1, kind: Pod, metadata: {generateName: p}, spec: {containers: [{name: c, image: i}], $2}}" | sed 1i--- | kubectl -n "$1" create -f -; }
 refused() { pod "$@" 2>&1 | grep 'could reach all claims'; }
-install() { helm upgrade --install holdfast "$chart" -n holdfast --create-namespace --set image.registry=r,server.upgradeWhileDegraded=true "$@"; }
+install() { helm upgrade --install holdfast "$chart" -n holdfast --create-namespace --set image.registry=r "$@"; }
 for name in plugin monitoring; do
 	kubectl create namespace $name
 	pod $name 'hostNetwork: true'
@@ -39,3 +39,50 @@ ports() { kubectl -n holdfast get networkpolicy holdfast -o 'jsonpath={..port}';
 [ "$(ports)" = '7423 7422' ]
 install --set nfsService.enabled=true --set-json 'networkPolicy.metrics=[],networkPolicy.peers=[{"ipBlock": {"cidr": "10.1.0.0/16"}}]'
 [ "$(ports)" = '7423 7420 2049' ]
+
+# A rollout must not stop a second server pod. There is no kubelet, so this script reports readiness.
+kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --use-service-account-credentials \
+	--controllers statefulset,disruption >controllers.log 2>&1 &
+server() { kubectl -n holdfast "$@"; }
+uid() { server get pod "holdfast-$1" -o 'jsonpath={.metadata.uid}'; }
+ready() {
+	local condition='{"type": "Ready", "status": "'$2'", "lastTransitionTime": "2000-01-01T00:00:00Z"}'
+	await server patch pod "holdfast-$1" --subresource status -p '{"status": {"phase": "Running", "conditions": ['"$condition"']}}'
+}
+healthy() { [ "$(server get pdb holdfast -o 'jsonpath={.status.currentHealthy}')" = "$1" ]; }
+replaced() { local now && now=$(uid "$1") && [ "$now" != "$2" ]; }
+held_back() { server get events | grep "holdfast-$1.*another server pod is not ready"; }
+held_back_or_replaced() { held_back "$1" || replaced "$@"; }
+
+ready 0 False
+ready 1 True
+ready 2 True
+await healthy 2
+first=$(uid 0) second=$(uid 1) third=$(uid 2)
+server rollout restart statefulset holdfast
+await held_back_or_replaced 2 "$third"
+[ "$(uid 2)" = "$third" ]
+ready 0 True
+await replaced 2 "$third"
+
+# A pod fails in the middle of the rollout. Deleting it by hand gives it the new settings.
+ready 0 False
+await healthy 1
+ready 2 True
+await held_back_or_replaced 1 "$second"
+[ "$(uid 1)" = "$second" ]
+server delete pod holdfast-0 --wait=false
+await replaced 0 "$first"
+ready 0 True
+await replaced 1 "$second"
+ready 1 True
+
+# A rollout whose first pod never gets ready can be undone.
+await healthy 3
+third=$(uid 2)
+server rollout restart statefulset holdfast
+await replaced 2 "$third"
+third=$(uid 2)
+await healthy 2
+server rollout undo statefulset holdfast
+await replaced 2 "$third"
