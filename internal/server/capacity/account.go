@@ -1,6 +1,7 @@
 package capacity
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -119,6 +120,9 @@ type tenant struct {
 	claim     claim
 
 	aboveFloorAt time.Time // when the disk was last seen above its floor
+	// usedAtReserve is the usage beyond which the volume's growth has come out of the reserve, or 0
+	// before the first check.
+	usedAtReserve uint64
 }
 
 // NewAccount returns an account that counts from its first Check until it is closed.
@@ -459,6 +463,13 @@ func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, load *Load,
 	brimMargin := min((need.reserve-need.floor)/2, maxBrimMargin)
 	freeAtBrim := need.floor + brimMargin
 	space.Brim = usageLeaving(freeAtBrim)
+
+	// A volume takes at most half of what its neighbors have left of that part, so that their
+	// overwrites do not wait for its snapshots. What was missing before it began is not its doing.
+	t.usedAtReserve = max(usageLeaving(need.reserve), min(cmp.Or(t.usedAtReserve, used), used))
+	if space.HasNeighbors && t.usedAtReserve < space.Brim {
+		space.Brim = t.usedAtReserve + (space.Brim-t.usedAtReserve)/2
+	}
 
 	// Replacing a file's shared blocks can take an inode, so half of the reserved ones are a brim
 	// too.

@@ -165,3 +165,49 @@ func TestReserveWith(t *testing.T) {
 		}
 	}
 }
+
+// TestOverwritesLeaveReserveToNeighbors lets the volumes on a full disk overwrite shared blocks, one
+// after the other, for as long as they may.
+func TestOverwritesLeaveReserveToNeighbors(t *testing.T) {
+	const reserve = gib
+	for name, tt := range map[string]struct {
+		volumes int
+		least   []uint64
+	}{
+		"alone":     {volumes: 1, least: []uint64{700 * mib}},
+		"neighbors": {volumes: 3, least: []uint64{350 * mib, 175 * mib, 85 * mib}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			free := uint64(reserve)
+			disk := diskWith(0, tib)
+			disk.MeasureSpace = func(string) (uint64, uint64, error) { return free, tib, nil }
+
+			var replicas []*fakeReplica
+			var accounts []*Account
+			brimOf := func(i int) (brim uint64) {
+				err := accounts[i].Check(time.Unix(1, 0), reserve, func(space peerreport.Space) { brim = space.Brim })
+				if err != nil {
+					t.Fatal(err)
+				}
+				return brim
+			}
+			for i := range tt.volumes {
+				replicas = append(replicas, newFakeReplica(volume.Footprint{Used: 100 * gib}))
+				accounts = append(accounts, Parts{Data: disk}.NewAccount(replicas[i]))
+				brimOf(i)
+			}
+
+			for i, replica := range replicas {
+				var taken uint64
+				for replica.load.Used+mib <= brimOf(i) {
+					replica.load.Used += mib
+					free -= mib
+					taken += mib
+				}
+				if taken < tt.least[i] {
+					t.Errorf("volume %d could overwrite %d MiB, want at least %d", i, taken/mib, tt.least[i]/mib)
+				}
+			}
+		})
+	}
+}
