@@ -403,6 +403,73 @@ func TestLostAdoptedFileAfterCrash(t *testing.T) {
 	}
 }
 
+// TestAdoptedFileLags changes a file without checksums while its object lags behind, as it does on
+// a full disk. With some seeds the object has lost its end, which must never be read as data.
+func TestAdoptedFileLags(t *testing.T) {
+	const block = content.BlockBytes
+	lagged := false
+	for seed := range uint64(60) {
+		rnd := rand.New(rand.NewPCG(seed, 1))
+		want := noise(seed, 40*block+rnd.IntN(block))
+		node, _, ino := adoptedPair(t, want)
+		lostFrom := len(want) + 100*block
+		if seed%3 == 0 {
+			lostFrom = rnd.IntN(40) * block
+			check(t, node.store.TruncateObject(uint64(ino), int64(lostFrom)))
+		}
+
+		expect := func() {
+			t.Helper()
+			for off := 0; off < len(want); off += block {
+				end := min(off+block, len(want))
+				got, status, _ := node.read(ino, uint64(off), end-off)
+				isLost := status == nfsstatus.ErrIO && off >= lostFrom
+				if !isLost && !bytes.Equal(got, want[off:end]) {
+					t.Fatalf("seed %d, offset %d: got %.4x, %v; want %.4x", seed, off, got, status, want[off:end])
+				}
+			}
+		}
+
+		node.v.Backlog.Detach()
+		for step := range uint64(20) {
+			off, length, kind := rnd.IntN(50*block), 1+rnd.IntN(3*block), rnd.IntN(5)
+			node.do(func(tx *Tx) {
+				inode := node.inodeIn(tx, ino)
+				switch kind {
+				case 0:
+					must(t)(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: ptr(uint64(off))}, false /* canWrite */))
+					want = append(want, make([]byte, max(0, off-len(want)))...)[:off]
+				case 1:
+					must(t)(tx.Files.Deallocate(nil, inode, uint64(off), uint64(length)))
+					clear(want[min(off, len(want)):min(off+length, len(want))])
+				default:
+					must(t)(tx.Files.Write(nil, inode, uint64(off), noise(step, length)))
+					want = append(want, make([]byte, max(0, off+length-len(want)))...)
+					copy(want[off:], noise(step, length))
+				}
+			})
+
+			lagged = lagged || (seed%3 != 0 && node.v.Backlog.Bytes() > 0)
+			if rnd.IntN(4) == 0 {
+				check(t, node.v.Backlog.WriteNext())
+			}
+			if rnd.IntN(3) == 0 {
+				expect()
+			}
+		}
+
+		seal(node)
+		expect()
+		for node.v.Backlog.Bytes() > 0 {
+			check(t, node.v.Backlog.WriteNext())
+		}
+		expect()
+	}
+	if !lagged {
+		t.Error("every entry has waited for its object, want a backlog")
+	}
+}
+
 func TestUnpackReportsDamage(t *testing.T) {
 	node := newSite(t)
 	ino := node.create("f")

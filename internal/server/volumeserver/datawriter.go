@@ -228,7 +228,7 @@ func (w *dataWriter) outrunsFullDisk() bool {
 // sample must be called about every second. It never waits for the disk.
 func (w *dataWriter) sample(checkpointing bool) {
 	if w.endFullStart.Load() != nil {
-		wait.Notify(w.wake) // no entry does that while adopted files await their first scrub
+		wait.Notify(w.wake) // the start can end without another entry
 	}
 	var position uint64
 	pending := true

@@ -96,6 +96,9 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 // would extend the object over them. An unsealed block has no checksum, so its loss shows only
 // while the object is too short to hold it. Afterward it would read as zeros, and be sealed as
 // such. It reports whether there are such blocks.
+//
+// The objects may lack the changes of earlier entries. None of those has written or removed a block
+// that is still unsealed, and each has noted the losses that it will hide.
 func (t *Txn) NoteLost(objects store.Store, firstOp int) (found bool) {
 	var object, length uint64
 	for _, op := range t.Ops[firstOp:] {

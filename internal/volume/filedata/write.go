@@ -686,16 +686,14 @@ func (fd *Files) PostponeObjects() {
 	ops := fd.tx.Blocks.Ops[fd.opsDone:]
 
 	// Once the changes have hidden a loss, only this entry's records show it. A replay after a
-	// crash
-	// would not find it again, so the records must be durable first.
+	// crash would not find it again, so the records must be durable first.
 	if fd.noteLost() && fd.tx.Status() == nfsstatus.OK {
 		fd.tx.PostponeUntilFlushed(ops)
 		return
 	}
 
-	// With unsealed blocks, the next entry needs the objects' lengths (content.Txn.NoteLost). And a
-	// reservation can be huge, so it must not count as used while the disk reports it as free.
-	if fd.tx.Base.Unsealed.Load() || content.ReservedBytes(ops) > maxPostponedReservation {
+	// A reservation can be huge, so it must not count as used while the disk reports it as free.
+	if content.ReservedBytes(ops) > maxPostponedReservation {
 		fd.runOps()
 		return
 	}

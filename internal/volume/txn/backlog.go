@@ -80,9 +80,8 @@ func (b Backlog) AllowRedo(maxBytes int64) { b.base.backlog.redoBytes = maxBytes
 // host may have their blocks on the disk; see content.WholeBlocks. It must precede all entries.
 func (b Backlog) SetReplayEnd(index uint64) { b.base.backlog.replayEnd = index }
 
-// Lags reports whether entries are finished without their changes of objects. They never are while
-// some blocks have no checksums; see filedata.Files.PostponeObjects.
-func (b Backlog) Lags() bool { return b.base.backlog.detached.Load() && !b.base.Unsealed.Load() }
+// Lags reports whether entries are finished without their changes of objects.
+func (b Backlog) Lags() bool { return b.base.backlog.detached.Load() }
 
 // Bytes returns a bound on the memory of the changes, and on the disk space that they will take. It
 // is 0 only if there are none, and never waits.
@@ -158,9 +157,7 @@ func (base *Base) Redo(ops []content.Op, index uint64) error {
 	if !pending.holds(AllEntries) {
 		err := content.Apply(ops, base.Store, base.Packs)
 		isFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
-
-		// Unsealed blocks are judged by the lengths of their objects, which therefore must not lag.
-		if !isFull || pending.redoBytes == 0 || base.Unsealed.Load() {
+		if !isFull || pending.redoBytes == 0 {
 			return err
 		}
 	}
