@@ -31,5 +31,5 @@ func (v *Volume) replayEffects(index uint64, entry []byte) error {
 	if err != nil {
 		return err
 	}
-	return v.base.Redo(content.WholeBlocks(ops), index)
+	return v.base.Redo(ops, index, entry)
 }

@@ -79,6 +79,40 @@ func TestReadsDoNotWaitForWrites(t *testing.T) {
 	}
 }
 
+// TestReplayOnFullDisk replays more than a node could keep in memory, and serves it from the log.
+func TestReplayOnFullDisk(t *testing.T) {
+	const block = content.BlockBytes
+	leader := newSite(t)
+	ino := leader.create("f")
+	leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
+	node := newSite(t)
+	node.follow(leader.log, leader.v.Applied())
+
+	leader.ok(leader.write(ino, block, newBlocks[:block+10], false /* bulk */))
+	leader.ok(leader.allocate(ino, 16*block, 4<<20))
+	leader.ok(leader.write(ino, 0, newBlocks[:block], false /* bulk */))
+	leader.ok(leader.write(ino, 4*block, newBlocks, true /* bulk */))
+	want, _, err := leader.read(ino, 0, 8*block)
+	check(t, err)
+
+	backlog := node.v.Backlog
+	backlog.AllowRedo(func(index uint64) ([]byte, error) { return leader.log[index-1].entry, nil })
+	backlog.SetReplayEnd(leader.v.Applied())
+	backlog.DetachOnFullDisk()
+	node.follow(leader.log, leader.v.Applied())
+
+	node.wantData(ino, 0, want)
+	node.wantObject(ino, oldBlocks, "the replay and a read")
+	if backlog.MemoryBytes() != 0 || backlog.Bytes() < 4<<20 {
+		t.Errorf("the backlog has %d of %d bytes in memory, want none of all", backlog.MemoryBytes(), backlog.Bytes())
+	}
+
+	for backlog.Bytes() > 0 {
+		check(t, backlog.WriteNext())
+	}
+	node.wantData(ino, 0, want)
+}
+
 func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
 	leader := newSite(t)
 	ino := leader.create("f")
@@ -93,7 +127,7 @@ func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
 	span := content.Range{File: uint64(ino), First: 0, End: 2}
 	check(t, node.v.Blocks.ViewBlocks(func(records *content.Txn) { plan = records.Plan(span) }))
 	var objects store.Store
-	if got := testing.AllocsPerRun(10, func() { objects = node.v.base.ObjectsFor(plan) }); got > 10 {
+	if got := testing.AllocsPerRun(10, func() { objects, _ = node.v.base.ObjectsFor(plan) }); got > 10 {
 		t.Errorf("got %v allocations, want none for the overwritten data", got)
 	}
 

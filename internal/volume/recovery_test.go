@@ -529,11 +529,12 @@ func TestRedoOnFullDisk(t *testing.T) {
 		}
 		check(t, mem.FlushMeta(t.Context()))
 
+		readEntry := func(index uint64) ([]byte, error) { return log[index-1], nil }
 		for _, writes := range []int{rnd.IntN(5), rnd.IntN(5)} {
 			mem.Crash(rnd)
 			disk.writesLeft = writes
 			node.reopen()
-			node.v.Backlog.AllowRedo(1 << 30)
+			node.v.Backlog.AllowRedo(readEntry)
 			for i := node.v.ReplayFrom(); i <= node.v.Applied(); i++ {
 				entry := bytes.Clone(log[i-1])
 				check(t, node.v.Redo(i, entry))

@@ -26,7 +26,7 @@ const (
 	// entry.
 	delayMemory = 2 * time.Second
 	// fullStartBytes is the most file data that a copy keeps in memory to start on a full disk. It
-	// covers a full backlog and the requests that were waiting behind it.
+	// is for new entries. Those that were already in the log leave their data there.
 	fullStartBytes = 192 << 20
 )
 
@@ -49,6 +49,7 @@ type dataDisk interface {
 type dataBacklog interface {
 	Lags() bool
 	Bytes() int64
+	MemoryBytes() int64
 	WriteNext() error
 }
 
@@ -222,7 +223,7 @@ func (w *dataWriter) awaitRoom(ctx context.Context) bool {
 
 // outrunsFullDisk reports whether entries go on although the backlog is waiting for space.
 func (w *dataWriter) outrunsFullDisk() bool {
-	return w.endFullStart.Load() != nil && w.lacksSpace() && w.backlog.Bytes() < w.fullStartBytes
+	return w.endFullStart.Load() != nil && w.lacksSpace() && w.backlog.MemoryBytes() < w.fullStartBytes
 }
 
 // sample must be called about every second. It never waits for the disk.
@@ -280,11 +281,13 @@ func (s *Server) startDataWriter() {
 		return
 	}
 
-	s.volume.Backlog.Detach()
 	if startsFull {
+		s.volume.Backlog.DetachOnFullDisk()
 		s.files.ahead.SetSynchronous(true)
 		s.dataWriter.endFullStart.Store(new(s.endFullStart))
 		wait.Notify(s.dataWriter.wake)
+	} else {
+		s.volume.Backlog.Detach()
 	}
 	s.work.Go(func() {
 		// A stop cancels a write that is waiting for space.

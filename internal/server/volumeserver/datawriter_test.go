@@ -24,7 +24,9 @@ func (*pausingDisk) WritebackIsBehind() bool        { return false }
 func (*pausingDisk) AwaitWriteback(context.Context) {}
 func (*pausingDisk) Writing() bool                  { return false }
 func (*pausingDisk) Lags() bool                     { return true }
-func (d *pausingDisk) Bytes() int64                 { return d.bytes.Load() }
+func (d *pausingDisk) MemoryBytes() int64           { return d.Bytes() }
+
+func (d *pausingDisk) Bytes() int64 { return d.bytes.Load() }
 
 func (d *pausingDisk) WriteProgress() uint64 {
 	if !d.works {

@@ -32,7 +32,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	// reserve free. After a snapshot, it fetches only what fits.
 	plan := memory.From(s.ctx)
 	retain := min(int64(vol.Spec.Reserve/2), int64(plan.RetainedLog(replica.DefaultRetainMaxBytes, cfg.Volumes)))
-	s.volume.Backlog.AllowRedo(s.dataWriter.fullStartBytes)
+	s.volume.Backlog.AllowRedo(s.readEntry)
 	log := drainingLog{
 		learnerLog: learnerLog{Log: s.fullDisk.metadata.WrapLog(s.wal), intake: s.intake, disk: s.metadataPace()},
 		writer:     s.dataWriter,
@@ -179,3 +179,12 @@ type snapshot struct{ *volume.Image }
 
 // Index implements durable.Snapshot.
 func (s snapshot) Index() uint64 { return s.Image.Index }
+
+// readEntry implements txn.EntryReader.
+func (s *Server) readEntry(index uint64) ([]byte, error) {
+	entries, err := s.wal.Entries(index, index+1, 0 /* maxBytes */)
+	if err != nil {
+		return nil, err
+	}
+	return entries[0].Data, nil
+}

@@ -39,10 +39,15 @@ func (op *Op) Object() uint64 { return op.object }
 
 // Bytes returns the most disk space that op can take.
 func (op *Op) Bytes() uint64 {
-	if op.kind == opAllocate {
+	if op.kind == opAllocate || op.kind == opWrite || op.kind == opShare {
 		return op.length
 	}
-	return uint64(len(op.data))
+	return 0
+}
+
+// WithoutData returns op with only its kind and range. The result cannot be run.
+func (op *Op) WithoutData() Op {
+	return Op{kind: op.kind, object: op.object, off: op.off, length: op.length}
 }
 
 // Clone returns op with its own copy of the data.

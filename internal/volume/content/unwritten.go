@@ -24,6 +24,14 @@ func NewUnwritten(objects store.Store, plan *Plan) *Unwritten {
 	return &Unwritten{Store: objects, plan: plan, replaced: make([]bool, plan.Blocks())}
 }
 
+// Needs reports whether op may write to the plan's blocks. It does not look at the data of op.
+func (u *Unwritten) Needs(op *Op) bool {
+	writes := op.kind == opWrite || op.kind == opShare || op.kind == opZero
+	return writes && slices.ContainsFunc(u.plan.places, func(where place) bool {
+		return where.object == op.object && op.off < where.offsetOf(where.end) && where.off < op.off+op.length
+	})
+}
+
 // Add copies the data that op writes to the plan's blocks. The calls must begin with the newest
 // change, and precede the reads. It does no harm if op is carried out in between.
 func (u *Unwritten) Add(op *Op) {

@@ -231,8 +231,8 @@ func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault 
 		var objects store.Store
 		if i < fetched {
 			objects = alreadyRead{base.Store}
-		} else {
-			objects = base.ObjectsFor(part.plan)
+		} else if objects, err = base.ObjectsFor(part.plan); err != nil {
+			return fault, err
 		}
 		faults, err := part.plan.Read(objects, content.Cache, data)
 		if err != nil {

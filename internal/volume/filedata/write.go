@@ -693,7 +693,7 @@ func (fd *Files) PostponeObjects() {
 	}
 
 	// A reservation can be huge, so it must not count as used while the disk reports it as free.
-	if content.ReservedBytes(ops) > maxPostponedReservation {
+	if content.ReservedBytes(ops) > maxPostponedReservation && !fd.tx.ReplaysOnFullDisk() {
 		fd.runOps()
 		return
 	}

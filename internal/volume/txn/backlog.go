@@ -33,9 +33,11 @@ type backlog struct {
 	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
 	oldest      atomic.Uint64
 	bytes       atomic.Int64  // see Backlog.Bytes
+	memoryBytes atomic.Int64  // see Backlog.MemoryBytes
 	detached    atomic.Bool   // see Backlog.Detach
 	replayEnd   uint64        // see Backlog.SetReplayEnd
-	redoBytes   int64         // see Backlog.AllowRedo
+	readEntry   EntryReader   // see Backlog.AllowRedo; nil unless that was called
+	startsFull  atomic.Bool   // see Backlog.DetachOnFullDisk
 	flushBefore atomic.Uint64 // the last entry that has called PostponeUntilFlushed
 	flushed     uint64        // the entries up to this one need no flush any more; guarded by writeMu
 
@@ -46,16 +48,47 @@ type backlog struct {
 	changes []objectChange // each stays until it has been made
 }
 
+// EntryReader reads the data of an entry from the log.
+type EntryReader func(index uint64) ([]byte, error)
+
 // objectChange is a change in the backlog. It refers to the data in the log entry, or to a copy if
 // the backlog is detached.
 type objectChange struct {
 	op           content.Op
 	index        uint64
 	loggedBefore uint64 // State.Logged before the entry
+	// effect is set if op has left its data in the log. It is the result of content.AppendOps.
+	effect []byte
 }
 
 // bytes returns what the change counts for. Even one without data may cost a block and a seek.
 func (c *objectChange) bytes() int64 { return int64(c.op.Bytes()) + content.BlockBytes }
+
+// memoryBytes is like bytes, but is 0 if the data is only in the log.
+func (c *objectChange) memoryBytes() int64 {
+	if c.effect != nil {
+		return 0
+	}
+	return c.bytes()
+}
+
+// load returns the change with its data. The log has the entry for as long as the change is in the
+// backlog, because no checkpoint covers it.
+func (b *backlog) load(change *objectChange) (content.Op, error) {
+	if change.effect == nil {
+		return change.op, nil
+	}
+
+	entry, err := b.readEntry(change.index)
+	if err != nil {
+		return content.Op{}, fmt.Errorf("read entry %d again: %w", change.index, err)
+	}
+	ops, err := content.DecodeOps(change.effect, entry)
+	if err != nil {
+		return content.Op{}, fmt.Errorf("entry %d: %w", change.index, err)
+	}
+	return ops[0], nil
+}
 
 // Backlog lets the owner of a volume make the changes of objects after their entries have been
 // answered. That is worth a copy of the data if the objects are on a slower disk than the log.
@@ -72,9 +105,17 @@ func (b Backlog) Detach() { b.base.backlog.detached.Store(true) }
 // for the changes of the entries that are already finished.
 func (b Backlog) Attach() { b.base.backlog.detached.Store(false) }
 
-// AllowRedo lets Redo leave up to maxBytes in the backlog if the disk is full. If it does, the
-// caller must call Detach before the first entry.
-func (b Backlog) AllowRedo(maxBytes int64) { b.base.backlog.redoBytes = maxBytes }
+// AllowRedo lets Redo leave its changes in the backlog if the disk is full. If it does, the caller
+// must call DetachOnFullDisk before the first entry. Any amount of data may be waiting, so it stays
+// in the log, from which readEntry gets it when it is needed.
+func (b Backlog) AllowRedo(readEntry EntryReader) { b.base.backlog.readEntry = readEntry }
+
+// DetachOnFullDisk is like Detach, but the entries up to SetReplayEnd leave their data in the log
+// too, and never wait for the backlog. It needs AllowRedo.
+func (b Backlog) DetachOnFullDisk() {
+	b.Detach()
+	b.base.backlog.startsFull.Store(true)
+}
 
 // SetReplayEnd says that the entries up to index may have been applied before a crash, so that the
 // host may have their blocks on the disk; see content.WholeBlocks. It must precede all entries.
@@ -86,6 +127,9 @@ func (b Backlog) Lags() bool { return b.base.backlog.detached.Load() }
 // Bytes returns a bound on the memory of the changes, and on the disk space that they will take. It
 // is 0 only if there are none, and never waits.
 func (b Backlog) Bytes() int64 { return b.base.backlog.bytes.Load() }
+
+// MemoryBytes is like Bytes, but leaves out the data that is only in the log; see AllowRedo.
+func (b Backlog) MemoryBytes() int64 { return b.base.backlog.memoryBytes.Load() }
 
 // WriteNext makes the changes of the oldest entry, if there is one. See Base.WriteBacklog.
 func (b Backlog) WriteNext() error {
@@ -103,11 +147,22 @@ func (tx *Tx) Postpone(ops []content.Op) {
 		return
 	}
 	tx.Base.NoteChanges(ops)
-	if tx.Index <= tx.Base.backlog.replayEnd {
+
+	switch {
+	case tx.ReplaysOnFullDisk():
+		tx.Base.postpone(ops, tx.Index, tx.Entry)
+	case tx.Index <= tx.Base.backlog.replayEnd:
 		// The entry has yet to record ops as its effects.
-		ops = content.WholeBlocks(slices.Clone(ops))
+		tx.Base.postpone(content.WholeBlocks(slices.Clone(ops)), tx.Index, nil /* leftInLog */)
+	default:
+		tx.Base.postpone(ops, tx.Index, nil /* leftInLog */)
 	}
-	tx.Base.postpone(ops, tx.Index)
+}
+
+// ReplaysOnFullDisk reports whether the entry must not wait for the backlog, because the volume
+// cannot serve before it is applied; see Backlog.DetachOnFullDisk.
+func (tx *Tx) ReplaysOnFullDisk() bool {
+	return tx.Index <= tx.Base.backlog.replayEnd && tx.Base.backlog.startsFull.Load()
 }
 
 // PostponeUntilFlushed is like Postpone, but the changes wait until the entry's records are
@@ -145,40 +200,33 @@ func (base *Base) PostponeLocal(ops []content.Op) (index uint64) {
 	// With the applied index, the changes would set the next checkpoint back behind the last.
 	index = base.State.Applied + 1
 	if len(ops) > 0 {
-		base.postpone(ops, index)
+		base.postpone(ops, index, nil /* leftInLog */)
 	}
 	return index
 }
 
 // Redo makes the changes of the applied entry at index again, or adds them to the backlog if the
 // disk is full; see Backlog.AllowRedo.
-func (base *Base) Redo(ops []content.Op, index uint64) error {
+func (base *Base) Redo(ops []content.Op, index uint64, entry []byte) error {
 	pending := &base.backlog
 	if !pending.holds(AllEntries) {
-		err := content.Apply(ops, base.Store, base.Packs)
+		err := content.Apply(content.WholeBlocks(slices.Clone(ops)), base.Store, base.Packs)
 		isFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
-		if !isFull || pending.redoBytes == 0 {
+		if !isFull || pending.readEntry == nil {
 			return err
 		}
 	}
 
-	if len(ops) == 0 {
-		return nil
+	// Repeating the changes that were just made does no harm.
+	if len(ops) > 0 {
+		base.UpdateLocal(func() { base.postpone(ops, index, entry) })
 	}
-	if pending.bytes.Load() >= pending.redoBytes {
-		return fmt.Errorf("more than %d MiB of file data have yet to be written: %w",
-			pending.redoBytes>>20, syscall.ENOSPC)
-	}
-
-	// The entry's memory is reused. Repeating the changes that were just made does no harm.
-	for i := range ops {
-		ops[i] = ops[i].Clone()
-	}
-	base.UpdateLocal(func() { base.postpone(ops, index) })
 	return nil
 }
 
-func (base *Base) postpone(ops []content.Op, index uint64) {
+// postpone adds the changes of the entry at index. If leftInLog is set, it is that entry, and the
+// backlog keeps none of its data.
+func (base *Base) postpone(ops []content.Op, index uint64, leftInLog []byte) {
 	pending := &base.backlog
 	pending.mu.Lock()
 	defer pending.mu.Unlock()
@@ -187,17 +235,24 @@ func (base *Base) postpone(ops []content.Op, index uint64) {
 		const spare = 32
 		pending.changes = slices.Grow(pending.changes, spare)
 	}
-	var bytes int64
-	for _, op := range ops {
-		if pending.detached.Load() {
-			op = op.Clone()
-		}
+	var bytes, memoryBytes int64
+	for i, op := range ops {
 		change := objectChange{op: op, index: index, loggedBefore: base.State.Logged}
+		switch {
+		case leftInLog != nil:
+			change.effect = content.AppendOps(nil, ops[i:i+1], leftInLog)
+			change.op = op.WithoutData()
+		case pending.detached.Load():
+			change.op = op.Clone()
+		}
+
 		pending.changes = append(pending.changes, change)
 		bytes += change.bytes()
+		memoryBytes += change.memoryBytes()
 	}
 	pending.oldest.Store(pending.changes[0].index)
 	pending.bytes.Add(bytes)
+	pending.memoryBytes.Add(memoryBytes)
 }
 
 // AllEntries makes WriteBacklog write the whole backlog.
@@ -218,11 +273,11 @@ func (base *Base) WriteBacklog(index uint64) error {
 
 // ObjectsFor returns a store from which plan can be read, whether or not its blocks have been
 // written. A later entry leaves their places alone unless it replaces them, which a reader notices.
-func (base *Base) ObjectsFor(plan *content.Plan) store.Store {
+func (base *Base) ObjectsFor(plan *content.Plan) (store.Store, error) {
 	pending := &base.backlog
 	version := plan.NewestVersion()
 	if !pending.holds(version) {
-		return base.Store
+		return base.Store, nil
 	}
 
 	// The lock keeps the entries from being finished, and so their memory from being reused.
@@ -231,11 +286,18 @@ func (base *Base) ObjectsFor(plan *content.Plan) store.Store {
 
 	objects := content.NewUnwritten(base.Store, plan)
 	for i := range slices.Backward(pending.changes) {
-		if change := &pending.changes[i]; change.index <= version {
-			objects.Add(&change.op)
+		change := &pending.changes[i]
+		if change.index > version || !objects.Needs(&change.op) {
+			continue
 		}
+
+		op, err := pending.load(change)
+		if err != nil {
+			return nil, err
+		}
+		objects.Add(&op)
 	}
-	return objects
+	return objects, nil
 }
 
 // IsWritten reports whether the objects are known to have all blocks of plan.
@@ -265,15 +327,23 @@ func (base *Base) writeOldest(index uint64) error {
 
 	// This error remains if the change panics.
 	pending.err = errAbandoned
-	err := base.flushIfWanted()
-	if err == nil {
-		err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
-	}
-	pending.err = err
+	pending.err = base.makeChange(&change)
 	if pending.err == nil {
 		pending.dropFirst()
 	}
 	return pending.err
+}
+
+// makeChange carries out a change of the backlog. It needs writeMu.
+func (base *Base) makeChange(change *objectChange) error {
+	if err := base.flushIfWanted(); err != nil {
+		return err
+	}
+	op, err := base.backlog.load(change)
+	if err != nil {
+		return err
+	}
+	return content.Apply([]content.Op{op}, base.Store, base.Packs)
 }
 
 func (b *backlog) first() (change objectChange, ok bool) {
@@ -291,6 +361,7 @@ func (b *backlog) dropFirst() {
 	defer b.mu.Unlock()
 
 	b.bytes.Add(-b.changes[0].bytes())
+	b.memoryBytes.Add(-b.changes[0].memoryBytes())
 	b.changes[0] = objectChange{} // The array must not keep the entry alive.
 	b.changes = b.changes[1:]
 	if len(b.changes) == 0 {
