@@ -66,7 +66,7 @@ func (m *mirrorJob) readState() (info dataset.Info, own []dataset.Snapshot, err 
 
 // step is the body of the job's loop; see job.start.
 func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
-	info, _, err := m.readState()
+	info, own, err := m.readState()
 	switch {
 	case err != nil:
 		return maxRetry, err
@@ -79,12 +79,21 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 			"run `holdfast mirror demote %s %s`; "+
 			"to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`",
 			m.Spec().Name, m.spec.Export)
-	case time.Until(m.nextTransferAt) > 0:
+	case time.Until(m.nextTransferAt) > 0 && !m.holdsUpWrites(own):
 		return time.Until(m.nextTransferAt), nil
 	}
 
 	err = m.withPeer(ctx, func(other *peer) error { return m.send(ctx, other, false /* upToNow */) })
 	return 0, err
+}
+
+// holdsUpWrites reports whether overwrites are waiting for space that the mirror's snapshots hold.
+// Only a transfer can free it: without a snapshot that both sides have, the mirror could continue
+// only once the other side had been emptied.
+func (m *mirrorJob) holdsUpWrites(own []dataset.Snapshot) bool {
+	_, writesWait := m.Headroom()
+	holdsMuch := func(snapshot dataset.Snapshot) bool { return snapshot.UniqueBytes >= worthYielding }
+	return writesWait && slices.ContainsFunc(own, holdsMuch)
 }
 
 // ownIDPrefix returns the prefix of the IDs of the snapshots that this side takes.

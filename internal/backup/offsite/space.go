@@ -54,11 +54,29 @@ func (js *Jobs) yieldSpace() {
 			checked = now
 		}
 
+		if now.writesWait {
+			js.wakeMirrors()
+		}
+
 		pause := maxSpacePause
 		if hasJobs && now.room < fastestGrowth*uint64(maxSpacePause/time.Second) {
 			pause = time.Duration(float64(now.room) / fastestGrowth * float64(time.Second))
 		}
 		wait.AtMost(js.ctx, max(pause, minSpacePause, spaceCheckShare*time.Since(began)), reconfigured)
+	}
+}
+
+// wakeMirrors lets the mirrors that work consider an early transfer; see mirrorJob.holdsUpWrites.
+func (js *Jobs) wakeMirrors() {
+	js.mu.Lock()
+	defer js.mu.Unlock()
+
+	for _, mirror := range js.mirrors {
+		var failing bool
+		mirror.withLock(func() { failing = mirror.err != nil })
+		if !failing {
+			mirror.wakeUp()
+		}
 	}
 }
 

@@ -131,6 +131,40 @@ func TestBackupYieldsSpace(t *testing.T) {
 	})
 }
 
+// TestMirrorMakesRoom has overwrites wait for the snapshot of a mirror whose next transfer is a day
+// away. The mirror sends at once, after which it needs the old data no more.
+func TestMirrorMakesRoom(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const size = 40 << 20
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Tmpfs: "size=200m"})
+		other := nodetest.NewSite(t, nodetest.OneDataNode, c)
+		other.SetOffsite(nil, []config.Mirror{{Export: "/data", Accept: "main"}})
+		other.MustMirror(api.MirrorDemote)
+
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "table", bytes.Repeat([]byte{1}, size))
+		c.MustWrite(client, "junk", make([]byte, size))
+		fill(c, 0 /* off */, 1<<20, 1)
+		c.PutSecret("main.pem", other.MirrorCertificate("main"))
+		c.SetOffsite(nil, []config.Mirror{{
+			Export:          "/data",
+			To:              []string{other.Nodes[0].Peer},
+			CertificateFile: "main.pem",
+			Every:           config.Duration(24 * time.Hour),
+		}})
+		c.MustMirror(api.MirrorSync)
+
+		data := bytes.Repeat([]byte{2}, size)
+		select {
+		case err := <-overwriteAside(c, client, "table", data):
+			c.Must(err)
+		case <-time.After(10 * time.Minute):
+			t.Fatal("the overwrite waits for the mirror's next regular transfer")
+		}
+		c.MustRead(client, "table", data)
+	})
+}
+
 // addNeighbor adds a second volume on the same disks, and mounts it.
 func addNeighbor(c *nodetest.Cluster) nfsclient.Client {
 	c.T.Helper()
