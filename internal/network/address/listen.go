@@ -37,12 +37,23 @@ func ReuseAddr(network, _ string, conn syscall.RawConn) error {
 // mounts and Kerberos handshakes never are. Their clients would wait for 25 seconds or more.
 
 // ProtectNewConns keeps the new connections of a listener on a floating address from being left in
-// that state, in two ways. They acknowledge a request only with its reply, or after 40 ms, so their
-// clients retransmit if the machine dies. And they can still send a reset when the address has gone
-// (IP_TRANSPARENT), as it has when a killed process's sockets are closed. Both are best efforts.
+// that state, as far as that can be done:
+//
+//   - They acknowledge a request only with its reply, or after 40 ms, so their clients retransmit
+//     if the machine dies.
+//   - They can still send when the address has gone (IP_TRANSPARENT), as it has when a killed
+//     process's sockets are closed and send a reset.
+//   - They send a keepalive probe every second until they are accepted and tuned. If the process is
+//     frozen, the client's answer to a probe reaches the next holder, as after a tickle.
 func ProtectNewConns(listener net.Listener) {
 	setOption(listener, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0)
 	setOption(listener, unix.SOL_IP, unix.IP_TRANSPARENT, 1)
+
+	const probeSeconds, probes = 1, 60
+	setOption(listener, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, probeSeconds)
+	setOption(listener, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, probeSeconds)
+	setOption(listener, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, probes)
+	setOption(listener, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 }
 
 // ExpectTickle ends the second protection of ProtectNewConns, for a connection whose client will be
