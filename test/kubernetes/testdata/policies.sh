@@ -54,10 +54,21 @@ replaced() { local now && now=$(uid "$1") && [ "$now" != "$2" ]; }
 held_back() { server get events | grep "holdfast-$1.*another server pod is not ready"; }
 held_back_or_replaced() { held_back "$1" || replaced "$@"; }
 
+# The policy must still follow the budget after a reinstallation, and after it was turned off.
+helm uninstall holdfast -n holdfast
+server delete pods --all
+install --set 'admissionPolicy.exemptNamespaces={kube-system,monitoring}'
 ready 0 False
 ready 1 True
 ready 2 True
 await healthy 2
+install --reuse-values --set server.upgradeWhileDegraded=true
+ready 0 True
+install --reuse-values --set server.upgradeWhileDegraded=false
+await healthy 3
+ready 0 False
+await healthy 2
+
 first=$(uid 0) second=$(uid 1) third=$(uid 2)
 server rollout restart statefulset holdfast
 await held_back_or_replaced 2 "$third"
@@ -86,3 +97,8 @@ third=$(uid 2)
 await healthy 2
 server rollout undo statefulset holdfast
 await replaced 2 "$third"
+
+# The servers can be stopped on purpose while one of them is down.
+gone() { [ -z "$(server get pods -o name)" ]; }
+server scale statefulset holdfast --replicas 0
+await gone
