@@ -58,8 +58,21 @@ type Load struct {
 	// Flush and Compaction are the free space that the replica's metadata needs for a flush and for
 	// a compaction.
 	Flush, Compaction uint64
+	// Metadata is the space that the metadata takes now.
+	Metadata uint64
 	// Checkpointing is set while a checkpoint is running. The account must be woken after it.
 	Checkpointing bool
+
+	onFastPart bool // set by split
+}
+
+// held returns the bytes that the replica's files take on the disk. Unlike Used on a fast part, it
+// falls when space is freed.
+func (l *Load) held() uint64 {
+	if l.onFastPart {
+		return l.Metadata
+	}
+	return l.Used
 }
 
 // minLog returns the fewest bytes to which the log's files can be limited.
@@ -79,6 +92,7 @@ func (l *Load) split() (data, fast Load) {
 	fast = *l
 	fast.Used = l.Admitted
 	fast.Unwritten = 0
+	fast.onFastPart = true
 	return data, fast
 }
 
@@ -120,9 +134,9 @@ type tenant struct {
 	claim     claim
 
 	aboveFloorAt time.Time // when the disk was last seen above its floor
-	// usedAtReserve is the usage beyond which the volume's growth has come out of the reserve, or 0
-	// before the first check.
-	usedAtReserve uint64
+	// heldAtReserve is the Load.held beyond which the replica's growth has come out of the reserve.
+	// It is 0 before the first check, and while the replica is being installed.
+	heldAtReserve uint64
 }
 
 // NewAccount returns an account that counts from its first Check until it is closed.
@@ -465,10 +479,11 @@ func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, load *Load,
 	space.Brim = usageLeaving(freeAtBrim)
 
 	// A volume takes at most half of what its neighbors have left of that part, so that their
-	// overwrites do not wait for its snapshots. What was missing before it began is not its doing.
-	t.usedAtReserve = max(usageLeaving(need.reserve), min(cmp.Or(t.usedAtReserve, used), used))
-	if space.HasNeighbors && t.usedAtReserve < space.Brim {
-		space.Brim = t.usedAtReserve + (space.Brim-t.usedAtReserve)/2
+	// overwrites do not wait for its snapshots.
+	taken := t.takenFromReserve(load, need.reserve-min(need.reserve, free))
+	if space.HasNeighbors {
+		unused := min(free, need.reserve) - min(free, freeAtBrim)
+		space.Brim = usageLeaving(freeAtBrim + (taken+unused)/2)
 	}
 
 	// Replacing a file's shared blocks can take an inode, so half of the reserved ones are a brim
@@ -493,6 +508,20 @@ func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, load *Load,
 		space.Ceiling = used + unclaimed
 		space.Share = used + safe
 	}
+}
+
+// takenFromReserve returns how many of the bytes that the reserve lacks are due to this replica's
+// growth. What was missing before it began to grow is not its doing.
+func (t *tenant) takenFromReserve(load *Load, lacking uint64) uint64 {
+	if load.Used == 0 {
+		t.heldAtReserve = 0 // its usage will jump when the installation is complete
+		return 0
+	}
+
+	held := load.held()
+	taken := min(held-min(held, cmp.Or(t.heldAtReserve, held)), lacking)
+	t.heldAtReserve = held - taken
+	return taken
 }
 
 // creditFor returns the bytes that may be applied until the next check, given the bytes that the

@@ -166,8 +166,8 @@ func TestReserveWith(t *testing.T) {
 	}
 }
 
-// TestOverwritesLeaveReserveToNeighbors lets the volumes on a full disk overwrite shared blocks, one
-// after the other, for as long as they may.
+// TestOverwritesLeaveReserveToNeighbors lets the volumes on a full disk overwrite shared blocks,
+// one after the other, for as long as they may.
 func TestOverwritesLeaveReserveToNeighbors(t *testing.T) {
 	const reserve = gib
 	for name, tt := range map[string]struct {
@@ -207,6 +207,48 @@ func TestOverwritesLeaveReserveToNeighbors(t *testing.T) {
 				if taken < tt.least[i] {
 					t.Errorf("volume %d could overwrite %d MiB, want at least %d", i, taken/mib, tt.least[i]/mib)
 				}
+			}
+		})
+	}
+}
+
+// TestOnlyGrowthCountsAgainstShare has a disk whose reserve another volume has mostly used, and a
+// replica whose usage rises although it takes no space.
+func TestOnlyGrowthCountsAgainstShare(t *testing.T) {
+	const reserve = gib
+	for name, tt := range map[string]struct {
+		fastPart bool
+		history  []volume.Footprint
+	}{
+		"an installation": {history: []volume.Footprint{{Used: 100 * gib}, {}, {Used: 100 * gib}}},
+		"turnover on a fast part": {
+			fastPart: true,
+			history:  []volume.Footprint{{Used: gib, Admitted: gib}, {Used: gib, Admitted: 9 * gib}},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			parts := Parts{Data: diskWith(400*mib, tib)}
+			if tt.fastPart {
+				parts = Parts{Data: diskWith(tib, tib), Fast: diskWith(400*mib, 100*gib)}
+			}
+			newFakeReplica(volume.Footprint{Used: gib}).verdict(t, parts, reserve)
+
+			replica := newFakeReplica(volume.Footprint{})
+			replica.load.Metadata = gib
+			account := parts.NewAccount(replica)
+			var space peerreport.Space
+			for _, replica.load.Footprint = range tt.history {
+				if err := account.Check(time.Unix(1, 0), reserve, func(s peerreport.Space) { space = s }); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			brim, used := space.Brim, replica.load.Used
+			if tt.fastPart {
+				brim, used = space.Fast.Brim, replica.load.Admitted
+			}
+			if brim < used+50*mib {
+				t.Errorf("overwrites may raise %d to %d, want half of what is left of the reserve", used, brim)
 			}
 		})
 	}

@@ -83,6 +83,7 @@ func (sp *space) openAccount() {
 func (sp *space) Load() capacity.Load {
 	load := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
 	load.Flush, load.Compaction = sp.files.disk.SpaceNeeded()
+	load.Metadata, _ = sp.files.disk.MetadataBytes()
 	load.Checkpointing = sp.checkpointAt.Load() != nil
 	return load
 }
