@@ -90,17 +90,27 @@ func TestReplayOnFullDisk(t *testing.T) {
 
 	leader.ok(leader.write(ino, block, newBlocks[:block+10], false /* bulk */))
 	leader.ok(leader.allocate(ino, 16*block, 4<<20))
-	leader.ok(leader.write(ino, 0, newBlocks[:block], false /* bulk */))
+	for range 10 {
+		leader.ok(leader.write(ino, 0, newBlocks[:block], false /* bulk */))
+	}
 	leader.ok(leader.write(ino, 4*block, newBlocks, true /* bulk */))
 	want, _, err := leader.read(ino, 0, 8*block)
 	check(t, err)
 
 	backlog := node.v.Backlog
-	backlog.AllowRedo(func(index uint64) ([]byte, error) { return leader.log[index-1].entry, nil })
+	reads := 0
+	backlog.AllowRedo(func(index uint64) ([]byte, error) {
+		reads++
+		return leader.log[index-1].entry, nil
+	})
 	backlog.SetReplayEnd(leader.v.Applied())
 	backlog.DetachOnFullDisk()
 	node.follow(leader.log, leader.v.Applied())
 
+	node.wantData(ino, 0, want[:block])
+	if reads != 1 {
+		t.Errorf("a block that was written many times took %d entries to read, want 1", reads)
+	}
 	node.wantData(ino, 0, want)
 	node.wantObject(ino, oldBlocks, "the replay and a read")
 	if backlog.MemoryBytes() != 0 || backlog.Bytes() < 4<<20 {

@@ -69,13 +69,13 @@ func TestLeaderLostAsTimingLengthens(t *testing.T) {
 	const (
 		lease   = 6 * time.Second
 		lostAt  = time.Second
-		forGood = time.Hour
+		forever = time.Hour
 	)
 	for name, tt := range map[string]struct {
 		silence time.Duration
 		stopsBy time.Duration // 0 if the group must keep running
 	}{
-		"lost":                       {silence: forGood},
+		"lost":                       {silence: forever},
 		"never silent, but no lease": {stopsBy: lease * 2 / 3},
 		"back, but no lease":         {silence: 4 * time.Second, stopsBy: lease - time.Second/2},
 	} {

@@ -24,12 +24,26 @@ func NewUnwritten(objects store.Store, plan *Plan) *Unwritten {
 	return &Unwritten{Store: objects, plan: plan, replaced: make([]bool, plan.Blocks())}
 }
 
-// Needs reports whether op may write to the plan's blocks. It does not look at the data of op.
+// Needs reports whether Add would copy anything of op. It does not look at the data of op.
 func (u *Unwritten) Needs(op *Op) bool {
-	writes := op.kind == opWrite || op.kind == opShare || op.kind == opZero
-	return writes && slices.ContainsFunc(u.plan.places, func(where place) bool {
-		return where.object == op.object && op.off < where.offsetOf(where.end) && where.off < op.off+op.length
-	})
+	if op.kind != opWrite && op.kind != opShare && op.kind != opZero {
+		return false
+	}
+
+	for _, where := range u.plan.places {
+		from := max(op.off, where.off)
+		end := min(op.off+op.length, where.offsetOf(where.end))
+		if where.object != op.object || from >= end {
+			continue
+		}
+
+		first := where.first - u.plan.First
+		blocks := u.replaced[first+(from-where.off)/BlockBytes : first+BlocksTo(end-where.off)]
+		if slices.Contains(blocks, false) {
+			return true
+		}
+	}
+	return false
 }
 
 // Add copies the data that op writes to the plan's blocks. The calls must begin with the newest

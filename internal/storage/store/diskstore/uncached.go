@@ -66,18 +66,18 @@ func (o *objects) ObjectLength(id uint64) (int64, error) {
 		return 0, err
 	}
 
-	last := fileKey{id: id}
-	if len(chunks) > 0 {
-		last.chunk = slices.Max(chunks)
-	}
-	info, err := os.Stat(o.path(last))
-	switch {
-	case isNotExist(err):
-		return 0, nil
-	case err != nil:
-		return 0, store.Unreadable(fmt.Sprintf("get the length of object %x", id), err)
-	}
+	// A truncation may have removed the last chunks since they were listed.
+	for _, chunk := range slices.Backward(append([]uint32{0}, chunks...)) {
+		info, err := os.Stat(o.path(fileKey{id: id, chunk: chunk}))
+		if isNotExist(err) {
+			continue
+		}
+		if err != nil {
+			return 0, store.Unreadable(fmt.Sprintf("get the length of object %x", id), err)
+		}
 
-	lastStart := int64(last.chunk) << o.offsetBits
-	return lastStart + info.Size(), nil
+		start := int64(chunk) << o.offsetBits
+		return start + info.Size(), nil
+	}
+	return 0, nil
 }
