@@ -30,6 +30,8 @@ const guestCheckInterval = 2 * time.Second
 type facedAddress struct {
 	ip     netip.Addr
 	facing int // the index of the interface
+	// own is this machine's address on that interface. It is set only for IPv6, and may be missing.
+	own netip.Addr
 }
 
 // guestWatch keeps the translation for guests up to date for all addresses of a Host, whether or
@@ -88,8 +90,8 @@ func (w *guestWatch) run(ctx context.Context) {
 	}
 }
 
-// exposed returns the IPv4 addresses that guests may use, in order. There are none unless the
-// machine has a bridge with a network of its own.
+// exposed returns the addresses that guests may use, in order. There are none unless the machine
+// has a bridge with a network of its own in their family.
 func (w *guestWatch) exposed() (faced []facedAddress) {
 	w.mu.Lock()
 	managers := slices.Collect(maps.Keys(w.managers))
@@ -99,12 +101,24 @@ func (w *guestWatch) exposed() (faced []facedAddress) {
 	for _, manager := range managers {
 		ip := manager.cfg.Prefix.Addr()
 		facing, err := manager.facingDevice()
+		isGuestNetwork := func(network netip.Prefix) bool {
+			// Every bridge has a link-local IPv6 address, from which nothing is forwarded.
+			own := network.Addr()
+			return own.Is4() == ip.Is4() && (own.Is4() || !own.IsLinkLocalUnicast())
+		}
 		holdsGuests := func(link iface) bool {
-			return link.kind == "bridge" && link.index != facing.index && len(link.networks) > 0
+			isOtherBridge := link.kind == "bridge" && link.index != facing.index
+			return isOtherBridge && slices.ContainsFunc(link.networks, isGuestNetwork)
 		}
-		if err == nil && ip.Is4() && slices.ContainsFunc(links, holdsGuests) {
-			faced = append(faced, facedAddress{ip: ip, facing: facing.index})
+		if err != nil || !slices.ContainsFunc(links, holdsGuests) {
+			continue
 		}
+
+		address := facedAddress{ip: ip, facing: facing.index}
+		if ip.Is6() {
+			address.own = manager.ownSource(facing)
+		}
+		faced = append(faced, address)
 	}
 
 	slices.SortFunc(faced, func(a, b facedAddress) int {

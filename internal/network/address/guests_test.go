@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/platform"
+	"holdfast/test/tier"
 )
 
 // otherMachine is a network namespace beside the test's own.
@@ -86,7 +87,15 @@ func (m *otherMachine) sourceSeen(t *testing.T, from string, listener net.Listen
 // connect is like sourceSeen, but with ports.
 func (m *otherMachine) connect(t *testing.T, from *net.TCPAddr, listener net.Listener) *net.TCPAddr {
 	t.Helper()
-	var conn net.Conn
+	conn, accepted := m.open(t, from, listener)
+	defer conn.Close()
+	defer accepted.Close()
+	return accepted.RemoteAddr().(*net.TCPAddr)
+}
+
+// open connects from an address of the machine, and returns both ends.
+func (m *otherMachine) open(t *testing.T, from *net.TCPAddr, listener net.Listener) (conn, accepted net.Conn) {
+	t.Helper()
 	var err error
 	m.do(func() {
 		dialer := net.Dialer{LocalAddr: from, Timeout: time.Minute}
@@ -95,14 +104,14 @@ func (m *otherMachine) connect(t *testing.T, from *net.TCPAddr, listener net.Lis
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close()
+	t.Cleanup(func() { conn.Close() })
 
-	accepted, err := listener.Accept()
+	accepted, err = listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer accepted.Close()
-	return accepted.RemoteAddr().(*net.TCPAddr)
+	t.Cleanup(func() { accepted.Close() })
+	return conn, accepted
 }
 
 func listenAt(t *testing.T, addr string) net.Listener {
@@ -126,79 +135,273 @@ func newKernelManager(t *testing.T, prefix string) (*Host, *Manager) {
 	return host, manager
 }
 
+// guestPlan has the addresses of a host with guests, in one family.
+type guestPlan struct {
+	family, bits, forwarding, table string
+
+	host, peer, volume string
+	// The host masquerades the guests in natted, which are all but routed.
+	gateway, natted, known, fresh, routed, barred string
+}
+
+var guestPlans = tier.Families(
+	guestPlan{
+		family: "ip", bits: "/24", forwarding: "ipv4/ip_forward", table: "holdfast_10_9_0_100",
+		host: "10.9.0.1", peer: "10.9.0.2", volume: "10.9.0.100",
+		gateway: "192.168.122.1", natted: "192.168.122.0/25",
+		known: "192.168.122.9", fresh: "192.168.122.10", routed: "192.168.122.200", barred: "192.168.122.66",
+	},
+	guestPlan{
+		family: "ip6", bits: "/64", forwarding: "ipv6/conf/all/forwarding", table: "holdfast_fd00_9__100",
+		host: "fd00:9::1", peer: "fd00:9::2", volume: "fd00:9::100",
+		gateway: "fd00:122::1", natted: "fd00:122::/120",
+		known: "fd00:122::9", fresh: "fd00:122::10", routed: "fd00:122::200", barred: "fd00:122::66",
+	},
+)
+
+// guestSite is a host with guests, and a peer that has the volume's address at first.
+type guestSite struct {
+	guestPlan
+	t                         *testing.T
+	guestMachine, peerMachine *otherMachine
+	node                      *Host
+	manager                   *Manager
+}
+
+// forGuestSites runs a test for each family, in a namespace of its own.
+func forGuestSites(t *testing.T, test func(t *testing.T, site *guestSite)) {
+	t.Parallel()
+	for _, plan := range guestPlans {
+		t.Run(plan.family, func(t *testing.T) {
+			if inNamespace(t) {
+				test(t, newGuestSite(t, plan))
+			}
+		})
+	}
+}
+
+// newGuestSite returns once the host has seen a connection of the known guest.
+func newGuestSite(t *testing.T, plan guestPlan) *guestSite {
+	s := &guestSite{guestPlan: plan, t: t, guestMachine: newOtherMachine(t), peerMachine: newOtherMachine(t)}
+	if s.family == "ip6" {
+		// Duplicate address detection would keep the addresses unusable for a while.
+		noDetection := func() { shell(t, "echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad") }
+		noDetection()
+		s.guestMachine.do(noDetection)
+		s.peerMachine.do(noDetection)
+	}
+
+	bridge(t, s.host+s.bits)
+	shell(t, "ip link add virbr0 up type bridge; ip address add "+s.gateway+s.bits+" dev virbr0")
+	shell(t, "echo 1 >/proc/sys/net/"+s.forwarding)
+	s.loadFirewall()
+	s.guestMachine.attach(t, "virbr0", "vnet0", s.gateway,
+		s.known+s.bits, s.fresh+s.bits, s.routed+s.bits, s.barred+s.bits)
+	s.peerMachine.attach(t, "br0", "uplink", s.host, s.peer+s.bits, s.volume+s.bits)
+
+	var elsewhere net.Listener
+	s.peerMachine.do(func() { elsewhere = listenAt(t, net.JoinHostPort(s.volume, "2049")) })
+	s.node, s.manager = newKernelManager(t, s.volume+s.bits)
+	eventually(t, "the host has learned the guest's source", func() bool {
+		return s.guestMachine.sourceSeen(t, s.known, elsewhere) == s.host && strings.Contains(s.ruleset(), s.known)
+	})
+	return s
+}
+
+// loadFirewall replaces all rules with the host's own.
+func (s *guestSite) loadFirewall() {
+	shell(s.t, fmt.Sprintf(`nft -f - <<-EOF
+		flush ruleset
+		table %[1]s site {
+			chain out {
+				type nat hook postrouting priority srcnat
+				%[1]s saddr %[2]s oif br0 meta l4proto tcp masquerade to :1024-65535
+				%[1]s saddr %[3]s oif br0 masquerade
+			}
+			chain through {
+				type filter hook forward priority filter
+				%[1]s saddr %[4]s %[1]s daddr %[5]s drop
+			}
+		}
+	EOF`, s.family, s.fresh, s.natted, s.barred, s.volume))
+}
+
+// ruleset lists the node's table.
+func (s *guestSite) ruleset() string {
+	out, _ := exec.Command("nft", "list", "table", s.family, s.table).Output() // it may not exist
+	return string(out)
+}
+
+// takeOver moves the volume's address to the host.
+func (s *guestSite) takeOver() net.Listener {
+	s.peerMachine.do(func() { shell(s.t, "ip address del "+s.volume+s.bits+" dev eth0") })
+	here := listenAt(s.t, net.JoinHostPort(s.volume, "2049"))
+	if err := s.manager.Acquire(s.t.Context()); err != nil {
+		s.t.Fatal(err)
+	}
+	return here
+}
+
 // TestGuests checks that the guests of a host have the same address wherever the volume is, and
 // that none gains the host's address that would not have it otherwise.
 func TestGuests(t *testing.T) {
-	if !inNamespace(t) {
-		return
-	}
-
-	const hostAddr, volume = "10.9.0.1", "10.9.0.100"
-	const known, fresh, routed, barred = "192.168.122.9", "192.168.122.10", "192.168.122.200", "192.168.122.66"
-	const firewall = `nft -f - <<-EOF
-		flush ruleset
-		table ip site {
-			chain out {
-				type nat hook postrouting priority srcnat
-				ip saddr ` + fresh + ` oif br0 meta l4proto tcp masquerade to :1024-65535
-				ip saddr 192.168.122.0/25 oif br0 masquerade
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		guest := s.guestMachine
+		here := s.takeOver()
+		sources := map[string]string{s.known: s.host, s.fresh: s.host, s.routed: s.routed, s.barred: s.barred}
+		for from, want := range sources {
+			if got := guest.sourceSeen(t, from, here); got != want {
+				t.Errorf("the guest %s connects as %s, want %s", from, got, want)
 			}
-			chain through { type filter hook forward priority filter; ip saddr ` + barred + ` drop; }
 		}
-	EOF`
-	bridge(t, hostAddr+"/24")
-	shell(t, `ip link add virbr0 up type bridge; ip address add 192.168.122.1/24 dev virbr0
-		echo 1 >/proc/sys/net/ipv4/ip_forward`)
-	shell(t, firewall)
+		for from, staysPrivileged := range map[string]bool{s.known: true, s.fresh: false} {
+			got := guest.connect(t, &net.TCPAddr{IP: net.ParseIP(from), Port: 700}, here)
+			if got.IP.String() != s.host || (got.Port < 1024) != staysPrivileged {
+				t.Errorf("the guest %s connects from port 700 as %v, want a privileged port of the host: %t",
+					from, got, staysPrivileged)
+			}
+		}
+		if got := s.peerMachine.sourceSeen(t, s.peer, here); got != s.peer {
+			t.Errorf("another machine connects as %s, want its own address", got)
+		}
+		isGuest := s.node.Guests("br0")
+		if !isGuest(netip.MustParseAddr(s.routed)) || isGuest(netip.MustParseAddr(s.peer).Next()) {
+			t.Errorf("want %s to count as a guest, and an unknown neighbor not to", s.routed)
+		}
 
-	guest, peer := newOtherMachine(t), newOtherMachine(t)
-	guest.attach(t, "virbr0", "vnet0", "192.168.122.1", known+"/24", fresh+"/24", routed+"/24", barred+"/24")
-	peer.attach(t, "br0", "uplink", hostAddr, "10.9.0.2/24", volume+"/24")
-	var elsewhere net.Listener
-	peer.do(func() { elsewhere = listenAt(t, volume+":2049") })
+		s.loadFirewall()
+		eventually(t, "the rules are back after a reload of the firewall", func() bool { return s.ruleset() != "" })
+		if got := guest.sourceSeen(t, s.known, here); got != s.host {
+			t.Errorf("after a reload, the guest connects as %s, want %s", got, s.host)
+		}
 
-	host, manager := newKernelManager(t, volume+"/24")
-	ruleset := func() string {
-		out, _ := exec.Command("nft", "list", "table", "ip", "holdfast_10_9_0_100").Output() // it may not exist
-		return string(out)
-	}
-	eventually(t, "the host has learned the guest's source", func() bool {
-		return guest.sourceSeen(t, known, elsewhere) == hostAddr && strings.Contains(ruleset(), known)
+		s.manager.Close()
+		eventually(t, "the rules are gone with the address", func() bool { return s.ruleset() == "" })
 	})
+}
 
-	peer.do(func() { shell(t, "ip address del "+volume+"/24 dev eth0") })
-	here := listenAt(t, volume+":2049")
-	if err := manager.Acquire(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	for from, want := range map[string]string{known: hostAddr, fresh: hostAddr, routed: routed, barred: barred} {
-		if got := guest.sourceSeen(t, from, here); got != want {
-			t.Errorf("the guest %s connects as %s, want %s", from, got, want)
+// TestBlockedGuestCannotConnect blocks a guest with a rule that spares its existing connection,
+// which it keeps busy.
+func TestBlockedGuestCannotConnect(t *testing.T) {
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		here := s.takeOver()
+		existing, _ := s.guestMachine.open(t, &net.TCPAddr{IP: net.ParseIP(s.known)}, here)
+
+		shell(t, fmt.Sprintf("nft add rule %[1]s site through ct state new %[1]s saddr %[2]s drop", s.family, s.known))
+		eventually(t, "the guest has lost the host's address", func() bool {
+			if _, err := existing.Write([]byte("request")); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(100 * time.Millisecond) // to spare the ports
+			return s.guestMachine.sourceSeen(t, s.known, here) == s.known
+		})
+	})
+}
+
+// TestBlockedGuestLosesConnection blocks all packets of one of two guests that are connected.
+func TestBlockedGuestLosesConnection(t *testing.T) {
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		here := s.takeOver()
+		blocked, fromBlocked := s.guestMachine.open(t, &net.TCPAddr{IP: net.ParseIP(s.known)}, here)
+		allowed, fromAllowed := s.guestMachine.open(t, &net.TCPAddr{IP: net.ParseIP(s.fresh)}, here)
+		send := func(conn net.Conn) {
+			if _, err := conn.Write([]byte{0}); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	for from, staysPrivileged := range map[string]bool{known: true, fresh: false} {
-		got := guest.connect(t, &net.TCPAddr{IP: net.ParseIP(from), Port: 700}, here)
-		if got.IP.String() != hostAddr || (got.Port < 1024) != staysPrivileged {
-			t.Errorf("the guest %s connects from port 700 as %v, want a privileged port of the host: %t",
-				from, got, staysPrivileged)
+		arrives := func(conn net.Conn, patience time.Duration) bool {
+			_ = conn.SetReadDeadline(time.Now().Add(patience))
+			_, err := conn.Read(make([]byte, 1<<16))
+			return err == nil
 		}
-	}
-	if got := peer.sourceSeen(t, "10.9.0.2", here); got != "10.9.0.2" {
-		t.Errorf("another machine connects as %s, want its own address", got)
-	}
-	isGuest := host.Guests("br0")
-	if !isGuest(netip.MustParseAddr(routed)) || isGuest(netip.MustParseAddr("10.9.0.3")) {
-		t.Errorf("want %s to count as a guest, and an unknown neighbor not to", routed)
-	}
 
-	shell(t, firewall)
-	eventually(t, "the rules are back after a reload of the firewall", func() bool { return ruleset() != "" })
-	if got := guest.sourceSeen(t, known, here); got != hostAddr {
-		t.Errorf("after a reload, the guest connects as %s, want %s", got, hostAddr)
-	}
+		shell(t, fmt.Sprintf("nft add rule %[1]s site through %[1]s saddr %[2]s counter drop", s.family, s.known))
+		eventually(t, "the firewall drops the guest's packets", func() bool {
+			send(blocked)
+			send(allowed)
+			if !arrives(fromAllowed, time.Minute) {
+				t.Fatal("the other guest has lost its connection")
+			}
+			time.Sleep(100 * time.Millisecond) // to start fewer programs
+			rules, err := exec.Command("nft", "list", "chain", s.family, "site", "through").Output()
+			return err == nil && !strings.Contains(string(rules), "counter packets 0 ")
+		})
 
-	manager.Close()
-	eventually(t, "the rules are gone with the address", func() bool { return ruleset() == "" })
+		for arrives(fromBlocked, 10*time.Millisecond) {
+			// This was sent before the block took effect.
+		}
+		send(blocked)
+		if arrives(fromBlocked, time.Second) {
+			t.Error("the blocked guest's data has arrived, want silence")
+		}
+	})
+}
+
+// TestGuestFollowsNewSource changes the address that the host's rules give to a guest.
+func TestGuestFollowsNewSource(t *testing.T) {
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		// A second address shares the table.
+		second := netip.MustParseAddr(s.volume).Next().String()
+		prefix := netip.MustParsePrefix(second + s.bits)
+		manager, err := New(Config{Host: s.node, Prefix: prefix, MayHold: func() bool { return true }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer manager.Close()
+		atSecond := listenAt(t, net.JoinHostPort(second, "2049"))
+		if err := manager.Acquire(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the table has the second address", func() bool { return strings.Contains(s.ruleset(), second) })
+		atFirst, otherPort := s.takeOver(), listenAt(t, net.JoinHostPort(s.volume, "111"))
+		s.guestMachine.sourceSeen(t, s.known, atFirst)
+
+		source := netip.MustParseAddr(s.peer).Next().String()
+		shell(t, "ip address add "+source+s.bits+" dev br0 preferred_lft 0")
+		shell(t, fmt.Sprintf("nft insert rule %[1]s site out %[1]s daddr %s snat to %s", s.family, s.volume, source))
+		if got := s.guestMachine.sourceSeen(t, s.known, otherPort); got != source {
+			t.Errorf("the guest connects as %s, want %s", got, source)
+		}
+		if got := s.guestMachine.sourceSeen(t, s.known, atSecond); got != s.host {
+			t.Errorf("the guest connects to the second address as %s, want %s", got, s.host)
+		}
+	})
+}
+
+// TestTrialLosesNoPacket uses UDP, which would not make up for a loss.
+func TestTrialLosesNoPacket(t *testing.T) {
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		s.takeOver()
+		service := &net.UDPAddr{IP: net.ParseIP(s.volume), Port: 2049}
+		server, err := net.ListenUDP("udp", service)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer server.Close()
+		var client *net.UDPConn
+		s.guestMachine.do(func() { client, err = net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP(s.known)}, service) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+
+		_, _ = client.Write([]byte("lost")) // in the trial of a new connection
+		_ = server.SetDeadline(time.Now().Add(time.Minute))
+		_ = client.SetDeadline(time.Now().Add(time.Minute))
+		for _, call := range []string{"opens the connection", "is tried", "is not tried"} {
+			_, sendErr := client.Write([]byte(call))
+			received := make([]byte, 100)
+			n, from, err := server.ReadFromUDP(received)
+			if sendErr != nil || err != nil || string(received[:n]) != call || from.IP.String() != s.host {
+				t.Fatalf("got %q from %v, %v, %v, want %q from %s", received[:n], from, sendErr, err, call, s.host)
+			}
+
+			_, sendErr = server.WriteToUDP([]byte("reply"), from)
+			if _, err := client.Read(received); sendErr != nil || err != nil {
+				t.Fatalf("the datagram that %s: got %v, %v, want a reply", call, sendErr, err)
+			}
+		}
+	})
 }
 
 // TestBridgedGuests tells a guest on the machine's own bridge from a machine beyond the uplink.

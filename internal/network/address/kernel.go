@@ -69,7 +69,7 @@ type kernel struct {
 	routing      *netlink.Handle // socket for the requests that each address makes every second
 
 	localRoutes routeExpiry
-	translated  []facedAddress // the addresses of the last translateGuests
+	translated  map[ipFamily][]facedAddress // the addresses of the last translateGuests
 }
 
 func (k *kernel) Close() error {
