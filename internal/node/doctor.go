@@ -31,6 +31,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 		}
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
+	cfg.GuestProblem = n.network.GuestProblem()
 
 	status := n.Status(ctx, false /* local */)
 	cfg.Alerts = status.Alerts

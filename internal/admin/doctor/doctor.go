@@ -88,6 +88,8 @@ type Config struct {
 	Addresses []netip.Addr
 	// Stranding are the Addresses that this machine's own connections would have as their source.
 	Stranding []netip.Addr
+	// GuestProblem is why the running node cannot keep the machine's NAT in effect for its guests.
+	GuestProblem error
 	// Kerberos lists the volumes that use Kerberos.
 	Kerberos []KerberosVolume
 	// Resolver is the context's platform if nil.

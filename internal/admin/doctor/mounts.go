@@ -12,7 +12,17 @@ import (
 )
 
 func checkMounts(_ context.Context, machine *host, cfg *Config) []finding {
-	return evaluateMounts(machine.read("/proc/self/mounts"), cfg.Stranding, address.CheckAbort)
+	all := evaluateMounts(machine.read("/proc/self/mounts"), cfg.Stranding, address.CheckAbort)
+	if cfg.GuestProblem == nil {
+		return all
+	}
+
+	return append(all, finding{
+		status: api.FindingWarning,
+		found: fmt.Sprintf("Virtual machines and containers behind this machine's NAT will be refused while it "+
+			"serves a volume: %v.", cfg.GuestProblem),
+		advice: "Fix that, or let the exports admit the guests' own network too.",
+	})
 }
 
 // evaluateMounts finds the mounts in an fstab(5)-style table that would hang when one of the

@@ -3,10 +3,20 @@ package doctor
 import (
 	"errors"
 	"net/netip"
+	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 )
+
+func TestGuestProblem(t *testing.T) {
+	cfg := &Config{GuestProblem: errors.New("the program nft is missing")}
+	got := summed(t, &host{root: t.TempDir(), checkTimeout: time.Minute}, cfg, "mounts")
+	if got.Status != api.FindingWarning || !strings.Contains(got.Found, "nft is missing") {
+		t.Errorf("got %+v, want a warning about nft", got)
+	}
+}
 
 func TestJudgeMounts(t *testing.T) {
 	moving := []netip.Addr{netip.MustParseAddr("10.0.0.5")}

@@ -43,6 +43,7 @@ type guestWatch struct {
 	mu       sync.Mutex
 	managers map[*Manager]bool
 	stop     context.CancelFunc // nil until there is a manager
+	problem  error              // the result of the last check
 }
 
 func (w *guestWatch) add(manager *Manager) {
@@ -83,6 +84,10 @@ func (w *guestWatch) run(ctx context.Context) {
 				"serves a volume, unless the export admits their own addresses", "err", err)
 		}
 		failing = err != nil
+
+		w.mu.Lock()
+		w.problem = err
+		w.mu.Unlock()
 	}
 
 	if err := w.host.net.translateGuests(nil); err != nil {
@@ -125,6 +130,14 @@ func (w *guestWatch) exposed() (faced []facedAddress) {
 		return cmp.Or(a.ip.Compare(b.ip), cmp.Compare(a.facing, b.facing))
 	})
 	return slices.Compact(faced)
+}
+
+// GuestProblem returns why the guests behind this machine's NAT would be refused while it has a
+// floating address. It returns nil if they would not, or if there are none.
+func (h *Host) GuestProblem() error {
+	h.guests.mu.Lock()
+	defer h.guests.mu.Unlock()
+	return h.guests.problem
 }
 
 // Guests returns a function that reports whether an address is that of a guest with an address of

@@ -404,6 +404,24 @@ func TestTrialLosesNoPacket(t *testing.T) {
 	})
 }
 
+func TestBrokenNftIsReported(t *testing.T) {
+	forGuestSites(t, func(t *testing.T, s *guestSite) {
+		if err := s.node.GuestProblem(); err != nil {
+			t.Fatalf("with nft: got %v, want no problem", err)
+		}
+
+		dir := t.TempDir()
+		shell(t, "ln -s /bin/false "+dir+"/nft")
+		if err := os.Setenv("PATH", dir+":"+os.Getenv("PATH")); err != nil { // the process is this test's own
+			t.Fatal(err)
+		}
+		shell(t, "/usr/sbin/nft flush ruleset")
+		eventually(t, "the problem is reported", func() bool { return s.node.GuestProblem() != nil })
+		shell(t, "rm "+dir+"/nft")
+		eventually(t, "the problem is over", func() bool { return s.node.GuestProblem() == nil })
+	})
+}
+
 // TestBridgedGuests tells a guest on the machine's own bridge from a machine beyond the uplink.
 func TestBridgedGuests(t *testing.T) {
 	if !inNamespace(t) {

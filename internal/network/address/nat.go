@@ -89,7 +89,7 @@ table $ip $table {
 	chain try_guest {
 		ct state established ct status snat $ported $key != @passed $ip dscp set 7
 		ct state != new accept
-		$key @routed accept
+		$key @routed return
 		th sport >= 1024 $key != @unprivileged $key != @tried_unprivileged \
 			add @tried_unprivileged { $key } $ip dscp set 7
 		th sport < 1024 $key != @privileged $key != @demoted $key != @tried_privileged \
