@@ -18,7 +18,11 @@ import (
 // offerKey lets the key in newKeyFile open a repository too, unless checkOwner refuses that
 // repository. It returns false if the key has already replaced the one that where names.
 func (h *Host) offerKey(
-	ctx context.Context, where *config.Repository, newKeyFile string, checkOwner func(*repository.Repository) error,
+	ctx context.Context,
+	where *config.Repository,
+	newKeyFile string,
+	clusterVersion uint32,
+	checkOwner func(*repository.Repository) error,
 ) (offered bool, _ error) {
 	place, oldKey, err := Locate(where, h.secret)
 	if err != nil {
@@ -43,7 +47,7 @@ func (h *Host) offerKey(
 	if err := checkOwner(repo); err != nil {
 		return false, err
 	}
-	return true, repo.OfferKey(ctx, newKey)
+	return true, repo.OfferKey(ctx, newKey, clusterVersion)
 }
 
 // offerKey implements peerapi.OpOfferBackupKey. It does not wait for a running backup, which may
@@ -54,13 +58,13 @@ func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(str
 
 	js.keyMu.Lock()
 	defer js.keyMu.Unlock()
-	// A repository holds one offer. If another change has come first, the job depends on that.
+	// If another change has come first, this one can only fail, and must not replace its offer.
 	if job := js.Spec().Backup(step.Job); job != nil && job.Repository.KeyFile != step.Repository.KeyFile {
 		return api.None{}, conflict("backup job %s was changed in the meantime: repeat the command", step.Job)
 	}
 
 	err := runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
-		_, err := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, checkOwner)
+		_, err := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, js.Volume.Version(), checkOwner)
 		return err
 	})
 	if errors.Is(err, repository.ErrNone) {
@@ -94,10 +98,12 @@ func (js *Jobs) confirmKey(ctx context.Context, step peerapi.BackupKey, _ func(s
 			return err
 		}
 
-		// A concurrent change has replaced the offer before the job got its key. That change will
-		// fail, because the job's settings are no longer those that it has read.
+		// A concurrent change has replaced the offer before the job got its key, as it does below
+		// clusterversion.SeveralKeyOffers. That change will fail, because the job's settings are no
+		// longer those that it has read.
 		checkOwner := func(repo *repository.Repository) error { return repo.CheckOwner(job.owner()) }
-		if _, offerErr := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, checkOwner); offerErr != nil {
+		_, offerErr := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, js.Volume.Version(), checkOwner)
+		if offerErr != nil {
 			return errors.Join(err, offerErr)
 		}
 		return job.confirmOwnKey(ctx)
@@ -146,7 +152,7 @@ func (m *manualBackups) changeKey(ctx context.Context, request api.RepositoryKey
 		}
 		return checkNoJob(state, repo.Owner())
 	}
-	changed, err := m.host.changeKey(ctx, *where, request.NewKeyFile, checkOwner)
+	changed, err := m.host.changeKey(ctx, *where, request.NewKeyFile, state.Version, checkOwner)
 	if err != nil {
 		return api.ChangedKey{}, Classify(adviseAccess(err, where))
 	}
@@ -161,9 +167,13 @@ func (m *manualBackups) changeKey(ctx context.Context, request api.RepositoryKey
 
 // changeKey is like offerKey, but also retires the old key.
 func (h *Host) changeKey(
-	ctx context.Context, where config.Repository, newKeyFile string, checkOwner func(*repository.Repository) error,
+	ctx context.Context,
+	where config.Repository,
+	newKeyFile string,
+	clusterVersion uint32,
+	checkOwner func(*repository.Repository) error,
 ) (changed bool, err error) {
-	changed, err = h.offerKey(ctx, &where, newKeyFile, checkOwner)
+	changed, err = h.offerKey(ctx, &where, newKeyFile, clusterVersion, checkOwner)
 	if err != nil {
 		return false, err
 	}

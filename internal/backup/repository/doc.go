@@ -25,7 +25,8 @@
 //
 // A job's configuration and its repository cannot change at the same instant. A new key is
 // therefore first offered, after which both keys open the repository. The first writer that has the
-// new key confirms it, and only then seals frames with it.
+// new key confirms it, and only then seals frames with it. Overlapping changes each add an offer,
+// and the first confirmation ends them all.
 //
 // A reader tries the keys in turn. Recording which sessions used which key would save little, and
 // a deposed writer could overwrite that record with an older one. As it is, the format holds

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 
 	"holdfast/internal/backup/bucket"
+	"holdfast/internal/base/clusterversion"
 )
 
 const (
@@ -113,12 +114,37 @@ func (f format) salt() string { return cmp.Or(f.Salt, f.Owner.ID) }
 // withKey returns the format in which the key with the given check is the current one. It reports
 // false unless that key is current or offered in f.
 func (f format) withKey(check []byte) (format, bool) {
-	if f.Offer != nil && bytes.Equal(f.Offer.KeyCheck, check) {
-		f.KeyCheck = f.Offer.KeyCheck
-		f.FormerKeys = f.Offer.FormerKeys
-		f.Offer = nil
+	for _, offer := range f.offers() {
+		if bytes.Equal(offer.KeyCheck, check) {
+			f.KeyCheck = offer.KeyCheck
+			f.FormerKeys = offer.FormerKeys
+			return f.withOffers(nil), true
+		}
 	}
 	return f, bytes.Equal(f.KeyCheck, check)
+}
+
+// offers returns all offers, newest first.
+func (f format) offers() []keyOffer {
+	if f.Offer == nil {
+		return nil
+	}
+	return append([]keyOffer{*f.Offer}, f.EarlierOffers...)
+}
+
+// withOffers returns the format with exactly the given offers, newest first.
+func (f format) withOffers(offers []keyOffer) format {
+	f.Version = changedKeyVersion
+	f.Offer = nil
+	f.EarlierOffers = nil
+	if len(offers) > 0 {
+		f.Offer = &offers[0]
+	}
+	if len(offers) > 1 {
+		f.Version = severalOffersVersion
+		f.EarlierOffers = offers[1:]
+	}
+	return f
 }
 
 // unlock returns the format in which key is the current one, and all data keys, newest first.
@@ -152,9 +178,12 @@ func (f format) unlock(location bucket.Bucket, key []byte) (format, []dataKey, e
 // KeyChanges returns how many keys the repository had before the one with which it was opened.
 func (r *Repository) KeyChanges() int { return max(len(r.keys)-1, 0) }
 
-// OfferKey lets another key open the repository too, in place of any that was offered before. It
-// does not disturb a writer. Release 1.0 cannot read the repository afterward.
-func (r *Repository) OfferKey(ctx context.Context, key []byte) error {
+// OfferKey lets another key open the repository too. It does not disturb a writer. Release 1.0
+// cannot read the repository afterward.
+//
+// If the cluster version allows it, the keys that were offered before stay valid until any one is
+// confirmed, because another command may be about to give one of them to the job.
+func (r *Repository) OfferKey(ctx context.Context, key []byte, clusterVersion uint32) error {
 	if len(r.keys) == 0 || key == nil {
 		return fmt.Errorf("encryption cannot be turned on or off for the data in %s: use a new location", r.bucket)
 	}
@@ -175,9 +204,17 @@ func (r *Repository) OfferKey(ctx context.Context, key []byte) error {
 	if err != nil {
 		return err
 	}
-	updated.Version = changedKeyVersion
-	updated.Offer = &keyOffer{KeyCheck: check, FormerKeys: next.wrap(r.keys)}
-	return updated.write(ctx, r.bucket, formatObjects)
+
+	offers := []keyOffer{{KeyCheck: check, FormerKeys: next.wrap(r.keys)}}
+	if clusterVersion >= clusterversion.SeveralKeyOffers {
+		isRepeated := func(earlier keyOffer) bool { return bytes.Equal(earlier.KeyCheck, check) }
+		offers = append(offers, slices.DeleteFunc(updated.offers(), isRepeated)...)
+	}
+	// The oldest offers give way, so that abandoned changes cannot make the format unreadable.
+	for len(offers) > 1 && len(updated.withOffers(offers).encode(true /* withSum */)) > maxFormatBytes {
+		offers = offers[:len(offers)-1]
+	}
+	return updated.withOffers(offers).write(ctx, r.bucket, formatObjects)
 }
 
 // ConfirmKey makes the key with which the repository was opened its current one. The previous key

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"strings"
 	"testing"
 
 	"holdfast/internal/backup/bucket"
+	"holdfast/internal/base/clusterversion"
 )
 
 var (
@@ -22,7 +24,7 @@ func offer(ctx context.Context, target bucket.Bucket, oldKey, newKey []byte) err
 	if err != nil {
 		return err
 	}
-	return repo.OfferKey(ctx, newKey)
+	return repo.OfferKey(ctx, newKey, clusterversion.Newest)
 }
 
 func changeKey(t *testing.T, target bucket.Bucket, oldKey, newKey []byte) {
@@ -130,6 +132,39 @@ func TestInterruptedKeyChange(t *testing.T) {
 	}
 }
 
+// TestSeveralOffers checks which keys open a repository, and whether release 1.1 can read it.
+func TestSeveralOffers(t *testing.T) {
+	ctx := t.Context()
+	target := newMemory()
+	newHistory(4).addBackup(t, target, testKey)
+	repo := ok(Open(ctx, target, testKey))(t)
+	wantVersion := func(when string, want int) {
+		t.Helper()
+		if got, intact := decodeFormat(target.objects[formatObject]); !intact || got.Version != want {
+			t.Errorf("%s: got the format %d (intact: %t), want %d", when, got.Version, intact, want)
+		}
+	}
+
+	check(t, repo.OfferKey(ctx, secondKey, clusterversion.BackupKeyChanges))
+	check(t, repo.OfferKey(ctx, thirdKey, clusterversion.BackupKeyChanges))
+	wantVersion("before the upgrade is final", changedKeyVersion)
+	check(t, repo.OfferKey(ctx, thirdKey, clusterversion.Newest))
+	wantVersion("after a repeated offer", changedKeyVersion)
+
+	// These are more than the format can hold.
+	for i := range 400 {
+		check(t, repo.OfferKey(ctx, fmt.Appendf(nil, "%032d", i), clusterversion.Newest))
+	}
+	check(t, repo.OfferKey(ctx, secondKey, clusterversion.Newest))
+	check(t, repo.OfferKey(ctx, thirdKey, clusterversion.Newest))
+	wantVersion("with several offers", severalOffersVersion)
+
+	claimSmall(t, target, secondKey)
+	wantVersion("after the change", changedKeyVersion)
+	_, err := Open(ctx, target, thirdKey)
+	wantWrongKey(t, "the other offer", err)
+}
+
 // TestKeyChangeStopsOldUsers checks that repositories opened with the old key neither write, nor
 // take the new objects for damage.
 func TestKeyChangeStopsOldUsers(t *testing.T) {
@@ -145,7 +180,7 @@ func TestKeyChangeStopsOldUsers(t *testing.T) {
 	}
 	_, err := stale.repo.Claim(ctx)
 	wantWrongKey(t, "Claim", err)
-	wantWrongKey(t, "OfferKey", stale.repo.OfferKey(ctx, thirdKey))
+	wantWrongKey(t, "OfferKey", stale.repo.OfferKey(ctx, thirdKey, clusterversion.Newest))
 
 	source.addBackup(t, target, secondKey)
 	_, err = stale.repo.Backups(ctx)

@@ -24,6 +24,8 @@ const (
 	firstVersion = 1
 	// changedKeyVersion is the format of a repository that has been offered another key.
 	changedKeyVersion = 2
+	// severalOffersVersion is the format of a repository for as long as it has earlier offers.
+	severalOffersVersion = 3
 
 	formatObject = "format"
 	sessionsDir  = "sessions"
@@ -94,6 +96,8 @@ type format struct {
 	FormerKeys []byte `json:"former_keys,omitzero"`
 	// Offer is set while the key is being changed.
 	Offer *keyOffer `json:"offer,omitzero"`
+	// EarlierOffers are those of other unfinished changes, newest first.
+	EarlierOffers []keyOffer `json:"earlier_offers,omitempty"`
 	// Sum covers the other fields. Early builds wrote neither it nor a spare copy.
 	Sum []byte `json:"sum,omitempty"`
 }
@@ -112,7 +116,7 @@ func (f format) encode(withSum bool) []byte {
 // a known version.
 func decodeFormat(text []byte) (decoded format, intact bool) {
 	err := json.Unmarshal(text, &decoded)
-	if err != nil || decoded.Version < firstVersion || decoded.Version > changedKeyVersion {
+	if err != nil || decoded.Version < firstVersion || decoded.Version > severalOffersVersion {
 		return decoded, false
 	}
 
@@ -163,7 +167,7 @@ func readFormat(ctx context.Context, location bucket.Bucket) (good format, bad [
 	if found {
 		return good, bad, nil
 	}
-	if newest > changedKeyVersion {
+	if newest > severalOffersVersion {
 		return format{}, nil, fmt.Errorf("%s was written by a newer release, in format %d: use that release",
 			location, newest)
 	}

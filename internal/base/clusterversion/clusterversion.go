@@ -156,3 +156,7 @@ const WholeFailureText = release12
 // LeavingVolumes lets a node of a pair keep running when one of its disks fails, because the other
 // node can continue alone with just the volumes of that disk.
 const LeavingVolumes = release12
+
+// SeveralKeyOffers lets a repository accept the keys of all unfinished changes. Release 1.1 cannot
+// open it until one of those is finished.
+const SeveralKeyOffers = release12

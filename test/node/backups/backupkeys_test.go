@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/test/nodetest"
@@ -119,6 +120,36 @@ func TestConcurrentBackupKeyChanges(t *testing.T) {
 			c.RunBackup(c.Leader())
 		}
 	})
+}
+
+// TestOverlappingKeyChangeIsInterrupted takes the steps of two changes that both offer their keys.
+// Either one then gives its key to the job, and is interrupted before it confirms that.
+func TestOverlappingKeyChangeIsInterrupted(t *testing.T) {
+	for _, offers := range [][]string{{"new", "rival"}, {"rival", "new"}} {
+		nodetest.Subtest(t, strings.Join(offers, ","), func(t *testing.T) {
+			c, where := newKeySite(t)
+			admin := c.Leader().API()
+			c.PutSecret("rival", strings.Repeat("r", 32))
+			for _, file := range offers {
+				step := peerapi.BackupKey{Job: "job", Repository: where, NewKeyFile: file}
+				_, err := peerapi.OpOfferBackupKey.CallNamed(c.Context(), admin.Conn, "v", step)
+				c.Must(err)
+			}
+
+			// Force stands for a check that has passed before the second offer.
+			spec := c.Spec()
+			spec.Backups = []config.Backup{{Name: "job", Repository: where}}
+			spec.Backups[0].Repository.KeyFile = "new"
+			_, err := admin.UpdateVolume(c.Context(), "v", api.VolumeRequest{Spec: spec, Force: true})
+			c.Must(err)
+
+			c.RunBackup(c.Leader())
+			expectNewKey(c, where)
+			where.KeyFile = "rival"
+			_, err = admin.VerifyBackup(c.Context(), "v", api.BackupSource{Repository: where})
+			nodetest.WantRefusal(t, "the other change's key", err, "its key has been changed")
+		})
+	}
 }
 
 // TestBackupKeyChangeSurvivesLeader kills the leader when the repository has been offered the key,
