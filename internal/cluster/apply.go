@@ -48,6 +48,7 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 
 	pending.recordDeleted(s)
 	pending.recordExposure(s)
+	pending.recordKeyLocks(s)
 	pending.reviseSettings(s)
 	pending.result.Revision = pending.state.Revision
 	return pending.state, pending.result, nil

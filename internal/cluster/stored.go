@@ -20,13 +20,17 @@ const (
 // StoredSecret is a secret that settings can name in place of a file.
 //
 // A setting can only begin to name a secret that exists and has the setting's kind. A secret keeps
-// its kind, and stays while it is named. A backup key then also keeps its value.
+// its kind, and stays while it is named. A backup key then also keeps its value, and
+// outlasts the locks of its backups; see keylocks.go.
 type StoredSecret struct {
 	Name string            `json:"name,omitzero"`
 	Kind config.SecretKind `json:"kind,omitzero"`
 	// Sealed is the value, encrypted with the cluster key. WithoutSecrets omits it.
 	Sealed  []byte    `json:"sealed,omitzero"`
 	Changed time.Time `json:"changed,omitzero"`
+	// LockedUntil is when the last lock ends that former settings may have put on backups with this
+	// key.
+	LockedUntil time.Time `json:"locked_until,omitzero"`
 }
 
 // StoredSecrets is a list of secrets with different names.
@@ -95,6 +99,9 @@ func setSecret(c *change, set *SetSecret) error {
 	case !set.Replace:
 		return refuse(CodeConflict, "secret %s already exists: choose another name, or add --replace", next.Name)
 	default:
+		if err := c.checkKeyLock(old); err != nil {
+			return err
+		}
 		*old = next
 	}
 
@@ -118,12 +125,16 @@ func setSecret(c *change, set *SetSecret) error {
 }
 
 func removeSecret(c *change, name string) error {
-	if c.state.Secrets.Named(name) == nil {
+	stored := c.state.Secrets.Named(name)
+	if stored == nil {
 		return notFound("secret", name, "; `holdfast config secret list` shows the secrets")
 	}
 	if users := SecretUsers(c.state)[name]; len(users) > 0 {
 		return refuse(CodeConflict, "secret %s is used by %s: change or remove that first",
 			name, strings.Join(users, ", "))
+	}
+	if err := c.checkKeyLock(stored); err != nil {
+		return err
 	}
 
 	c.state.Secrets = slices.DeleteFunc(c.state.Secrets, func(s StoredSecret) bool { return s.Name == name })

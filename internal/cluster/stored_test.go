@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"testing"
+	"time"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
@@ -46,6 +47,81 @@ func TestStoredSecrets(t *testing.T) {
 	if public := state.WithoutSecrets(); public.Secrets[0].Sealed != nil || state.Secrets[0].Sealed == nil {
 		t.Errorf("got %v from %v, want the value only in the original", public.Secrets, state.Secrets)
 	}
+}
+
+const backupLock = 720 * time.Hour
+
+// lockingVolume returns a volume whose job locks its backups for the given time.
+func lockingVolume(keyFile string, lock time.Duration) config.VolumeSpec {
+	volume := volumeWithKey(keyFile)
+	volume.Backups[0].Repository.Location = "s3://backups/v"
+	volume.Backups[0].Lock = config.Duration(lock)
+	return volume
+}
+
+// newLockingBench returns a bench with a job that locks its backups, whose key is the secret k.
+func newLockingBench(t *testing.T, version uint32) *bench {
+	b := emptyBench(t)
+	b.must(Command{Init: &Init{ID: "cid", Node: Node{Number: 1, Name: "a", MaxVersion: version}}})
+	b.must(storeCommand("k", config.BackupKey, false))
+	b.must(storeCommand("other", config.BackupKey, false))
+	b.must(Command{AddVolume: &AddVolume{Spec: lockingVolume("secret:k", backupLock)}})
+	return b
+}
+
+// remotely returns a command as an administrator sends it at the given time.
+func remotely(cmd Command, agreed time.Time) Command {
+	cmd.Remote = true
+	cmd.Agreed = agreed
+	return cmd
+}
+
+func TestKeyOfLockedBackupsStays(t *testing.T) {
+	set := func(volume config.VolumeSpec) Command { return Command{SetVolume: &SetVolume{Spec: volume}} }
+	removeJob := set(spec("v", "10.0.0.50/24"))
+	remove := Command{RemoveSecret: &RemoveSecret{Name: "k"}}
+	replace := storeCommand("k", config.BackupKey, true)
+
+	for name, steps := range map[string][]Command{
+		"the job is removed":     {removeJob},
+		"the volume is removed":  {{RemoveVolume: &RemoveVolume{Name: "v"}}},
+		"the key is changed":     {set(lockingVolume("secret:other", backupLock))},
+		"the lock is removed":    {set(lockingVolume("secret:k", 0)), removeJob},
+		"the lock is shortened":  {set(lockingVolume("secret:k", 25*time.Hour)), removeJob},
+		"a shorter lock follows": {removeJob, set(lockingVolume("secret:k", 25*time.Hour)), removeJob},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newLockingBench(t, clusterversion.Newest)
+			b.now = b.now.Add(10 * backupLock)
+			lastLock := b.m.State().Volume("v").Spec.Backups[0].LockUntil(b.now)
+			for _, step := range steps {
+				b.must(remotely(step, b.now))
+			}
+
+			// The clock of the leader alone ends no lock.
+			b.now = lastLock.Add(time.Hour)
+			b.refusedWith(CodeLocked, "locked", remotely(remove, lastLock.Add(-time.Second)))
+			b.refusedWith(CodeLocked, "locked", remotely(replace, lastLock.Add(-time.Second)))
+			b.must(remotely(replace, lastLock))
+			b.must(remotely(remove, lastLock))
+		})
+	}
+}
+
+func TestKeyOfLockedBackupsCanBeRemoved(t *testing.T) {
+	removeVolume := Command{RemoveVolume: &RemoveVolume{Name: "v"}}
+	remove := Command{RemoveSecret: &RemoveSecret{Name: "k"}}
+
+	t.Run("on a data node", func(t *testing.T) {
+		b := newLockingBench(t, clusterversion.Newest)
+		b.must(removeVolume)
+		b.must(remove)
+	})
+	t.Run("before the upgrade is final", func(t *testing.T) {
+		b := newLockingBench(t, clusterversion.StoredSecrets)
+		b.must(removeVolume)
+		b.must(remotely(remove, b.now))
+	})
 }
 
 func TestStoredSecretsNeedFinalUpgrade(t *testing.T) {

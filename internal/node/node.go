@@ -499,7 +499,13 @@ func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
-	n.secrets = secretstore.Store{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Keys: n.vault.ClusterKey}
+	n.secrets = secretstore.Store{
+		Self:    n.id.Node,
+		Cluster: n.cluster,
+		Peers:   n.peers,
+		Keys:    n.vault.ClusterKey,
+		Do:      n.doUnlessLocked,
+	}
 	n.alerts = n.newAlerts()
 	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)

@@ -160,3 +160,7 @@ const LeavingVolumes = release12
 // SeveralKeyOffers lets a repository accept the keys of all unfinished changes. Release 1.1 cannot
 // open it until one of those is finished.
 const SeveralKeyOffers = release12
+
+// LockedBackupKeys keeps remote callers from destroying the stored key of backups that may be
+// locked.
+const LockedBackupKeys = release12

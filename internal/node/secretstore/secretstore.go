@@ -36,6 +36,8 @@ type Store struct {
 	Cluster *clustergroup.Member
 	Peers   *peers.Peers
 	Keys    cluster.KeySource
+	// Do executes a command, unless a lock forbids that to the context's caller.
+	Do func(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error)
 }
 
 // Routes returns the routes of the operations.
@@ -167,7 +169,7 @@ func (s *Store) remove(ctx context.Context, name string, _ api.None) (api.Change
 
 // do executes a command on behalf of the caller.
 func (s *Store) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
-	result, err := s.Cluster.Do(ctx, apiserver.CallerOf(ctx).Name, cmd)
+	result, err := s.Do(ctx, apiserver.CallerOf(ctx).Name, cmd)
 	if err != nil {
 		return api.Change{}, err
 	}

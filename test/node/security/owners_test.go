@@ -17,6 +17,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/cluster/config"
 	"holdfast/test/nodetest"
 )
 
@@ -142,5 +143,41 @@ func TestOwnersGrants(t *testing.T) {
 		if err != nil || !strings.Contains(fmt.Sprint(removed.Warnings), "remains: user y.") {
 			t.Errorf("removing the owner: got %q, %v; want a warning about user y", removed.Warnings, err)
 		}
+	})
+}
+
+// TestOwnerCannotRemoveKeyOfLockedBackups removes the job first, as ransomware would.
+func TestOwnerCannotRemoveKeyOfLockedBackups(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewSite(t, nodetest.TwoAndWitness, nil)
+		ctx := c.Context()
+		root := c.Nodes[0].API()
+		user, err := root.AddUser(ctx, api.UserRequest{Name: "x", Role: api.UserOwner, Token: true})
+		c.Must(err)
+		owner := ownerWith(c, user.Token)
+		key := api.SecretRequest{Kind: string(config.BackupKey), Value: strings.Repeat("k", 32), Replace: true}
+		_, err = owner.SetSecret(ctx, "key", key)
+		c.Must(err)
+
+		// The job never runs, because its credentials are missing.
+		const lock = config.Duration(720 * time.Hour)
+		where := config.Repository{Location: "s3://backups/v", CredentialsFile: "missing", KeyFile: "secret:key"}
+		for _, jobs := range [][]config.Backup{{{Name: "job", Repository: where, Lock: lock}}, nil} {
+			spec := c.Spec()
+			spec.Backups = jobs
+			_, err = owner.UpdateVolume(ctx, "v", api.VolumeRequest{Spec: spec, Force: true, Confirm: true})
+			c.Must(err)
+		}
+
+		_, err = owner.SetSecret(ctx, "key", key)
+		nodetest.WantRefusal(t, "replacing the key", err, "may be locked until")
+		_, err = owner.RemoveSecret(ctx, "key")
+		nodetest.WantRefusal(t, "removing the key", err, "may be locked until")
+
+		c.Rotate(api.RotateRequest{})
+		_, err = owner.RemoveSecret(ctx, "key")
+		nodetest.WantRefusal(t, "removing the key after a rotation", err, "may be locked until")
+		_, err = root.RemoveSecret(ctx, "key")
+		c.Must(err)
 	})
 }
