@@ -56,3 +56,21 @@ func (c *change) checkKeyLock(key *StoredSecret) error {
 		"wait until then, or run the command as root on a data node, without --node",
 		key.Name, key.LockedUntil.UTC().Format(time.RFC3339))
 }
+
+// checkRemoteControl refuses something that gives a remote caller control of the nodes, if the
+// backups of any stored key may be locked beyond agreed (see Command.Agreed). what describes it,
+// such as "a recovery".
+func (s *State) checkRemoteControl(what string, agreed time.Time) error {
+	if s.Version < clusterversion.LockedBackupKeys {
+		return nil
+	}
+
+	inUse := s.keyLocks(agreed)
+	for _, key := range s.Secrets {
+		if inUse[key.Name].After(agreed) || key.LockedUntil.After(agreed) {
+			return refuse(CodeLocked, "secret %s is the key of locked backups, and %s could be used to destroy it; "+
+				"run the command as root on a data node, without --node", key.Name, what)
+		}
+	}
+	return nil
+}

@@ -84,6 +84,12 @@ func (c *change) checkLocks(before *State) error {
 			return old.refuseRemote(what)
 		}
 	}
+
+	if what := c.threatToNodes(before); what != "" && c.cmd.Remote {
+		if err := before.checkRemoteControl(what, c.cmd.Agreed); err != nil {
+			return err
+		}
+	}
 	return c.checkLockDates()
 }
 
@@ -103,7 +109,7 @@ func (s *State) CheckRemoteRecovery(agreed time.Time) error {
 	if locked != nil {
 		return locked.refuseRemote("a recovery")
 	}
-	return nil
+	return s.checkRemoteControl("a recovery", agreed)
 }
 
 // CheckRemoteDiskLoss refuses to let a remote caller give up a disk of the volume by force, if a
@@ -125,7 +131,7 @@ func (s *State) CheckTokenUse(id string, agreed time.Time) error {
 
 	locked := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) })
 	if locked == nil {
-		return nil
+		return s.checkRemoteControl("a join token that was made remotely", agreed)
 	}
 	return refuse(CodeLocked,
 		"volume %s has locks until %s, so token %s, which was made remotely, admits no node; "+
@@ -187,6 +193,15 @@ func (c *Command) exports() (all []config.Export) {
 // copies away from a volume. It returns "" if there is no such thing. before is the state without
 // the command, and oldSpec and newSpec are the volume's configuration without and with it.
 func (c *change) threatToCopies(before *State, oldSpec, newSpec *config.VolumeSpec) string {
+	keepsFewer := newSpec.Copies < oldSpec.Copies || newSpec.Group != oldSpec.Group
+	if keepsFewer {
+		return "keeping fewer copies"
+	}
+	return c.threatToNodes(before)
+}
+
+// threatToNodes is like threatToCopies, but only for control of the nodes.
+func (c *change) threatToNodes(before *State) string {
 	newGroup := func(g FailoverGroup) bool {
 		old := before.FailoverGroup(g.Spec.Name)
 		return old == nil || !config.Same(&old.Spec, &g.Spec)
@@ -206,8 +221,6 @@ func (c *change) threatToCopies(before *State, oldSpec, newSpec *config.VolumeSp
 	switch {
 	case c.cmd.AddToken != nil || c.cmd.RemoveNode != nil:
 		return "adding or removing a node"
-	case newSpec.Copies < oldSpec.Copies || newSpec.Group != oldSpec.Group:
-		return "keeping fewer copies"
 	case slices.ContainsFunc(c.state.Failover, newGroup) ||
 		slices.ContainsFunc(c.state.Volumes, newAgent) ||
 		slices.ContainsFunc(c.state.Nodes, newFence):

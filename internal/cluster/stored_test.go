@@ -108,6 +108,45 @@ func TestKeyOfLockedBackupsStays(t *testing.T) {
 	}
 }
 
+// TestKeyOfLockedBackupsGuardsNodes tries the ways in which a remote caller could become root on a
+// data node, and remove the key there.
+func TestKeyOfLockedBackupsGuardsNodes(t *testing.T) {
+	b := emptyBench(t)
+	b.must(Command{Init: &Init{ID: "cid", Node: Node{Number: 1, Name: "a", MaxVersion: clusterversion.Newest}}})
+	b.addRemoteToken("1")
+	b.must(storeCommand("k", config.BackupKey, false))
+	b.must(Command{AddVolume: &AddVolume{Spec: lockingVolume("secret:k", backupLock)}})
+	lastLock := b.m.State().Volume("v").Spec.Backups[0].LockUntil(b.now)
+
+	node := Node{Name: "d", Peer: "10.0.0.4:7420", MaxVersion: clusterversion.Newest}
+	start := config.ExecResource{Start: "/bin/start", Stop: "/bin/stop"}
+	group := config.Default[config.GroupSpec]()
+	group.Name = "g"
+	group.Resources = []config.GroupResource{{Exec: start}}
+	attacks := []Command{
+		{AddToken: &Token{ID: "u", Hash: []byte("h"), Role: RoleData, Expires: b.now.AddDate(1, 0, 0)}},
+		{AddNode: &AddNode{Token: "t", Hash: []byte("h"), Node: node}},
+		{SetGroup: &SetGroup{New: true, Spec: group}},
+	}
+	wantRefusals := func(agreed time.Time) {
+		t.Helper()
+		for _, attack := range attacks {
+			b.refusedWith(CodeLocked, "secret k", remotely(attack, agreed))
+		}
+		if b.m.State().CheckRemoteRecovery(agreed) == nil {
+			t.Error("a remote recovery: got no error, want a refusal")
+		}
+	}
+
+	wantRefusals(lastLock) // the job goes on locking
+	b.must(remotely(Command{RemoveVolume: &RemoveVolume{Name: "v"}}, b.now))
+	wantRefusals(lastLock.Add(-time.Second))
+	b.join("2", RoleData) // with a local token
+	for _, attack := range attacks {
+		b.must(remotely(attack, lastLock))
+	}
+}
+
 func TestKeyOfLockedBackupsCanBeRemoved(t *testing.T) {
 	removeVolume := Command{RemoveVolume: &RemoveVolume{Name: "v"}}
 	remove := Command{RemoveSecret: &RemoveSecret{Name: "k"}}
@@ -119,6 +158,7 @@ func TestKeyOfLockedBackupsCanBeRemoved(t *testing.T) {
 	})
 	t.Run("before the upgrade is final", func(t *testing.T) {
 		b := newLockingBench(t, clusterversion.StoredSecrets)
+		b.addRemoteToken("1")
 		b.must(removeVolume)
 		b.must(remotely(remove, b.now))
 	})
