@@ -22,6 +22,8 @@ type file struct {
 	key     fileKey
 	users   int
 	dropped bool // no longer in the cache: the last user closes it
+	// changedIn is the last epoch in which the file was changed through fd, or 0.
+	changedIn uint64
 	// older and newer link the ring of fileCache.idle, and are nil while the file is in use.
 	older, newer *file
 
@@ -48,6 +50,10 @@ func (f *file) joinRing(next *file) {
 }
 
 // fileCache keeps up to maxOpen files open, and more only while all of them are in use.
+//
+// An open descriptor reports every failed writeback of its file. Once it is closed, the kernel may
+// evict the inode, and the error with it, although the data is lost. The cache therefore remembers
+// whether it has closed a file whose changes were not synced yet; see objects.epoch.
 type fileCache struct {
 	maxOpen int
 	path    func(fileKey) string
@@ -58,6 +64,8 @@ type fileCache struct {
 	// forgetCount is the number of calls to forget. If it changes between opening a file and
 	// caching it, the file may have been removed.
 	forgetCount uint64
+	// closedEpoch is the latest changedIn of the files that were closed while they had a name.
+	closedEpoch uint64
 	err         error // errors from closing files
 }
 
@@ -118,7 +126,7 @@ func (c *fileCache) closeIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.hasIdleLocked() {
-		c.dropLocked(c.idle.newer)
+		c.evictLocked(c.idle.newer)
 	}
 }
 
@@ -135,7 +143,7 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 	f := &file{fd: fd, key: key, users: 1}
 	c.files[key] = f
 	for len(c.files) > c.maxOpen && c.hasIdleLocked() {
-		c.dropLocked(c.idle.newer)
+		c.evictLocked(c.idle.newer)
 	}
 	return f
 }
@@ -161,10 +169,45 @@ func (c *fileCache) put(used *file) {
 		c.closeLocked(used)
 	case len(c.files) > c.maxOpen:
 		// add exceeds the limit if all files are in use.
-		c.dropLocked(used)
+		c.evictLocked(used)
 	default:
 		used.joinRing(&c.idle)
 	}
+}
+
+// noteChange records that a file, which must be in use, was changed in an epoch.
+func (c *fileCache) noteChange(f *file, epoch uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f.changedIn = epoch
+}
+
+// keptOpenSince reports whether all files that were changed in an epoch or later have stayed open.
+func (c *fileCache) keptOpenSince(epoch uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.closedEpoch < epoch
+}
+
+// changedSince returns the open files that were changed in an epoch or later, or that may be
+// changing now.
+func (c *fileCache) changedSince(epoch uint64) map[fileKey]struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	changed := map[fileKey]struct{}{}
+	for key, f := range c.files {
+		if f.changedIn >= epoch || f.users > 0 {
+			changed[key] = struct{}{}
+		}
+	}
+	return changed
+}
+
+// evictLocked closes a file that is not in use, and still has its name.
+func (c *fileCache) evictLocked(f *file) {
+	c.closedEpoch = max(c.closedEpoch, f.changedIn)
+	c.dropLocked(f)
 }
 
 // dropLocked removes f from the cache, and closes it unless it is in use.

@@ -5,8 +5,10 @@ package diskstore
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -77,13 +79,13 @@ func TestWriteErrorsAreKept(t *testing.T) {
 		"by writeback": func(d *Disk) { d.writeRanges([]fileRange{{key: fileKey{id: 1}, end: 4 * dirtyRegionBytes}}) },
 		"by syncfs": func(d *Disk) {
 			for id := range uint64(maxSeparateSyncs) {
-				d.markFileDirty(fileKey{id: 2 + id})
+				d.markFileDirty(&file{key: fileKey{id: 2 + id}})
 			}
 		},
 		"unknown to syncfs, as before Linux 5.8": func(d *Disk) {
 			_ = d.host.sync()
 			for id := range uint64(maxSeparateSyncs) {
-				d.markFileDirty(fileKey{id: 2 + id})
+				d.markFileDirty(&file{key: fileKey{id: 2 + id}})
 			}
 		},
 	} {
@@ -107,5 +109,83 @@ func TestWriteErrorsAreKept(t *testing.T) {
 			}
 			_ = d.Close() // it may fail too
 		})
+	}
+}
+
+// failWrite makes the disk fail the data that write puts into the file at path. Another descriptor
+// then sees the error, which hides it from any that are opened later, as the eviction of the inode
+// would.
+func failWrite(t *testing.T, pool, path string, write func()) {
+	t.Helper()
+	shell(t, `sync -f "$1"; ! cat /dev/zero >"$0/filler"`, pool, filepath.Dir(path))
+	write()
+	shell(t, `! sync -d "$0" && rm "$1/filler"`, path, pool)
+}
+
+// newFilledStore returns a store on a thinDisk with more files than are synced separately.
+func newFilledStore(t *testing.T) (d *Disk, pool string, overwriteAll func()) {
+	dir, pool := thinDisk(t)
+	d, err := Open(dir, Options{})
+	check(t, err)
+	t.Cleanup(func() { _ = d.Close() }) // it may fail after a failed sync
+
+	overwriteAll = func() {
+		for id := range uint64(maxSeparateSyncs + 2) {
+			check(t, d.WriteObject(id, 0, smallFile))
+		}
+	}
+	overwriteAll()
+	return d, pool, overwriteAll
+}
+
+// TestWriteErrorsOfClosedFilesAreKept closes the file that has failed before the sync, as the store
+// does when it needs descriptors or space.
+func TestWriteErrorsOfClosedFilesAreKept(t *testing.T) {
+	for name, prepare := range map[string]func(t *testing.T, d *Disk){
+		"among few files":   func(t *testing.T, d *Disk) { check(t, d.SyncObjects(t.Context())) },
+		"in the first sync": func(*testing.T, *Disk) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, pool, _ := newFilledStore(t)
+			prepare(t, d)
+			failWrite(t, pool, d.base(1), func() { check(t, d.WriteObject(1, dirtyRegionBytes, smallFile)) })
+			d.files.closeIdle()
+
+			if err := d.SyncObjects(t.Context()); err == nil {
+				t.Error("the sync succeeded, want the error of the write")
+			}
+		})
+	}
+}
+
+// TestWriteErrorDuringSyncIsKept fails a write that the sync does not cover, but whose error syncfs
+// takes, and will not report again.
+func TestWriteErrorDuringSyncIsKept(t *testing.T) {
+	d, pool, _ := newFilledStore(t)
+	covered := maps.Clone(d.dirtyFiles)
+	delete(covered, fileKey{id: 1})
+	failWrite(t, pool, d.base(1), func() { check(t, d.WriteObject(1, dirtyRegionBytes, smallFile)) })
+
+	if err := d.syncAll(t.Context(), covered, nil /* dirs */); err == nil {
+		t.Error("the sync succeeded, want the error of the write")
+	}
+}
+
+func TestErrorOfOtherProgramIsIgnored(t *testing.T) {
+	d, pool, overwriteAll := newFilledStore(t)
+	check(t, d.SyncObjects(t.Context()))
+	d.files.closeIdle() // all of these are durable
+
+	foreign := filepath.Join(filepath.Dir(d.root), "foreign")
+	failWrite(t, pool, foreign, func() { check(t, os.WriteFile(foreign, smallFile, 0o600)) })
+	overwriteAll()
+	if err := d.SyncObjects(t.Context()); err != nil {
+		t.Fatalf("got %v, want the sync to ignore the other file", err)
+	}
+
+	overwriteAll()
+	d.files.closeIdle()
+	if err := d.SyncObjects(t.Context()); err != nil {
+		t.Errorf("the next sync: got %v, want success", err)
 	}
 }

@@ -36,10 +36,12 @@ type objects struct {
 	// cachesStreams is the last result of expectsReads, which only writers may call.
 	cachesStreams atomic.Bool
 
-	syncMu     wait.Mutex // held by SyncObjects, so that no call returns while another has its files
-	syncedHost bool       // host.sync has been called; guarded by syncMu
+	syncMu      wait.Mutex // held by SyncObjects, so that no call returns while another has its files
+	syncedEpoch uint64     // the last one whose changes are durable; guarded by syncMu
 
 	mu sync.Mutex
+	// epoch is the number of the sync that will cover the changes that are marked now.
+	epoch uint64
 	// the object that ShareObject has last found to be a link to its file, or noObject
 	lastLinkedID uint64
 	dirtyFiles   map[fileKey]struct{} // written since they were last synced
@@ -67,6 +69,7 @@ func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 func openObjects(dir string, opt Options) (*objects, error) {
 	objs := &objects{
 		root:       filepath.Join(dir, "objects"),
+		epoch:      1,
 		dirtyFiles: map[fileKey]struct{}{},
 		dirtyDirs:  map[string]struct{}{},
 	}
@@ -219,10 +222,11 @@ func (o *objects) makeDirs(key fileKey) error {
 	return nil
 }
 
-// markFileDirty makes the next SyncObjects sync a file.
-func (o *objects) markFileDirty(key fileKey) {
+// markFileDirty makes the next SyncObjects sync a file, which must still be in use.
+func (o *objects) markFileDirty(f *file) {
 	o.mu.Lock()
-	o.dirtyFiles[key] = struct{}{}
+	o.dirtyFiles[f.key] = struct{}{}
+	o.files.noteChange(f, o.epoch)
 	o.mu.Unlock()
 }
 
@@ -248,8 +252,8 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 		}
 		if f != nil {
 			err = o.pinned.track(f, fileOff, step, func() error { return fn(f, fileOff, step) })
+			o.markFileDirty(f)
 			o.files.put(f)
-			o.markFileDirty(key)
 			if err != nil {
 				return err
 			}
@@ -358,7 +362,7 @@ func (o *objects) TruncateObject(id uint64, size int64) error {
 		return fmt.Errorf("store: truncate object %x: %w", id, err)
 	}
 
-	o.markFileDirty(last)
+	o.markFileDirty(f)
 	return nil
 }
 

@@ -234,7 +234,7 @@ func (o *objects) rewriteStep() error {
 		return err
 	}
 	defer o.files.put(f)
-	defer o.markFileDirty(f.key) // the next checkpoint must learn of a failed write
+	defer o.markFileDirty(f) // the next checkpoint must learn of a failed write
 
 	buf := make([]byte, moveBytes)
 	for done := 0; done < stepBytes && pinned.next.off < pinned.end; pinned.next.off += moveBytes {

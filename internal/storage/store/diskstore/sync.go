@@ -32,6 +32,8 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	files, dirs := o.dirtyFiles, o.dirtyDirs
 	o.dirtyFiles = map[fileKey]struct{}{}
 	o.dirtyDirs = map[string]struct{}{}
+	epoch := o.epoch
+	o.epoch++
 	o.mu.Unlock()
 
 	defer o.writeback.endSync()
@@ -54,8 +56,11 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 		// Files may have been skipped, so the next sync must redo everything.
 		maps.Copy(o.dirtyFiles, files)
 		maps.Copy(o.dirtyDirs, dirs)
+		return ctxErr
 	}
-	return ctxErr
+
+	o.syncedEpoch = epoch
+	return nil
 }
 
 // failSyncs makes SyncObjects fail from now on, unless err is nil.
@@ -71,25 +76,41 @@ func (o *objects) failSyncs(err error) {
 }
 
 // syncAll makes files and directories durable. If ctx ends, it may skip some without an error.
+//
+// An error of syncfs does not say which file has failed. If all changed files have stayed open,
+// their own descriptors tell whether it is one of ours. Otherwise only syncfs can know of a
+// failure, so it must be called, and its error counts.
 func (o *objects) syncAll(ctx context.Context, files map[fileKey]struct{}, dirs map[string]struct{}) error {
-	if len(files)+len(dirs) <= maxSeparateSyncs {
-		return o.syncEach(ctx, files, dirs)
+	keptOpen := func() bool { return o.files.keptOpenSince(o.syncedEpoch + 1) }
+
+	// A file may be closed at any moment, so only the answer after a sync counts.
+	if len(files)+len(dirs) <= maxSeparateSyncs && keptOpen() {
+		if err := o.syncEach(ctx, files, dirs); err != nil || keptOpen() {
+			return err
+		}
 	}
 	if wait.Ended(ctx.Done()) {
 		return nil
 	}
 
 	err := o.host.sync()
-	first := !o.syncedHost
-	o.syncedHost = true
 
 	// ext4 and XFS reserve space in advance, so their errors all come from the disk.
 	diskFailed := errors.Is(err, unix.EIO) || (err != nil && o.host.isExt4OrXFS)
 	switch {
-	case diskFailed && !first:
-		return fmt.Errorf("store: sync the file system: %w", err)
+	case diskFailed:
+		// syncfs will not repeat the error, so no file may be left for a later sync to check.
+		suspects := o.files.changedSince(o.syncedEpoch + 1)
+		maps.Copy(suspects, files)
+		if ownErr := o.syncEach(context.WithoutCancel(ctx), suspects, dirs); ownErr != nil {
+			return ownErr
+		}
+		if !keptOpen() {
+			return fmt.Errorf("store: sync the file system: %w", err)
+		}
+		return nil
 	case err != nil:
-		// The error may be older than this process, or be about another user's space.
+		// The error may be about another user's space.
 		return o.syncEach(ctx, files, dirs)
 	case o.host.isExt4OrXFS:
 		// There, fdatasync flushes the disk even for a clean file.
