@@ -294,6 +294,11 @@ func foreignSecrets(state *cluster.State) []string {
 	if len(state.Channels) > 0 {
 		secrets = append(secrets, "the passwords and URLs for notifications")
 	}
+	// The chart's pods set that token again after a rotation, so it outlasts the old keys.
+	if slices.ContainsFunc(state.Users, func(u cluster.User) bool { return u.Role == cluster.UserProvisioner }) {
+		secrets = append(secrets, "if the Helm chart runs the servers, the token in its Secret, "+
+			"which stays valid even after --finish")
+	}
 	for _, stored := range state.Secrets {
 		secrets = append(secrets, fmt.Sprintf("the stored secret %s (%s)", stored.Name, stored.Kind))
 	}
