@@ -29,16 +29,16 @@ const (
 // loginRequest has either a name and a password, or the secret of a link or ticket.
 type loginRequest struct {
 	Name     string `json:"name"`
-	Password string `json:"password"`
-	Secret   string `json:"secret"`
+	Password string `json:"password" secret:"text"`
+	Secret   string `json:"secret" secret:"text"`
 }
 
 // sessionResponse describes a session to the page.
 type sessionResponse struct {
 	Name   string `json:"name"`
 	Role   string `json:"role"`
-	Proof  string `json:"proof"`
-	Ticket string `json:"ticket"`
+	Proof  string `json:"proof" secret:"text"`
+	Ticket string `json:"ticket" secret:"text"`
 	// Rights lists what the session may do, in the words of x-right in openapi.json.
 	Rights []right.Right `json:"rights,omitzero"`
 }

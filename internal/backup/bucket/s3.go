@@ -29,7 +29,7 @@ type S3Config struct {
 	Region   string // the default is to ask the server
 	// Credentials holds the lines aws_access_key_id and aws_secret_access_key, as in
 	// ~/.aws/credentials. If it is nil, the machine's IAM role is used.
-	Credentials []byte
+	Credentials []byte `secret:"text"`
 }
 
 const (

@@ -37,7 +37,7 @@ type greeting struct {
 type invitation struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
-	Token   string `json:"token"`
+	Token   string `json:"token" secret:"text"`
 }
 
 const (

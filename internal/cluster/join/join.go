@@ -24,7 +24,7 @@ import (
 
 // Request is a machine's request to join.
 type Request struct {
-	Token string `json:"token"`
+	Token string `json:"token" secret:"text"`
 	Name  string `json:"name"`
 	Peer  string `json:"peer"`
 	Zone  string `json:"zone,omitempty"`
@@ -60,7 +60,7 @@ type Response struct {
 	ClusterName string       `json:"cluster_name"`
 	Certificate string       `json:"certificate"`
 	CA          string       `json:"ca"`
-	ClusterKey  []byte       `json:"cluster_key,omitempty"` // data nodes only
+	ClusterKey  []byte       `json:"cluster_key,omitempty" secret:"text"` // data nodes only
 	Hints
 }
 

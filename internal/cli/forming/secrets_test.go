@@ -1,0 +1,11 @@
+package forming
+
+import (
+	"testing"
+
+	"holdfast/test/secrettest"
+)
+
+func TestSecretsAreNotPrinted(t *testing.T) {
+	secrettest.WantHidden(t, invitation{Token: "SECRET"}, "SECRET")
+}
