@@ -309,8 +309,8 @@ func TestBlockedGuestLosesConnection(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		arrives := func(conn net.Conn, patience time.Duration) bool {
-			_ = conn.SetReadDeadline(time.Now().Add(patience))
+		arrives := func(conn net.Conn, timeout time.Duration) bool {
+			_ = conn.SetReadDeadline(time.Now().Add(timeout))
 			_, err := conn.Read(make([]byte, 1<<16))
 			return err == nil
 		}

@@ -57,7 +57,7 @@ func familyOf(ip netip.Addr) ipFamily {
 // the firewall and NAT. "learn" sees the result, and drops the packet. "apply" then translates the
 // guest's retransmission, a second later, in the same way.
 //
-// A mount keeps its connection for good, so the firewall must get to see that too. From time to
+// A mount never closes its connection, so the firewall must get to see that too. From time to
 // time, its packets go on trial until one has passed. "deliver" hands that one to this machine, to
 // save the guest a retransmission. It teaches nothing about new connections, which many firewalls
 // treat differently.
