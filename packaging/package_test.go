@@ -171,9 +171,9 @@ func TestPackage(t *testing.T) {
 			// The old daemon keeps running until the files are installed, then hands over as it
 			// stops.
 			{"upgrade", "dpkg --install /root/after.deb", "try-restart holdfast.service\n"},
-			{"removal", "dpkg --remove holdfast", "stop holdfast.service\n"},
+			{"removal", "dpkg --remove holdfast", "stop holdfast.service holdfast-shutdown.service\n"},
 			{"installation after removal", "dpkg --install /root/after.deb", "start holdfast.service\n"},
-			{"removal once more", "dpkg --remove holdfast", "stop holdfast.service\n"},
+			{"removal once more", "dpkg --remove holdfast", "stop holdfast.service holdfast-shutdown.service\n"},
 			{"purge", "dpkg --purge holdfast", ""},
 		} {
 			got := debian.run("sh", "-c",

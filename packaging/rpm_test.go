@@ -89,7 +89,10 @@ func testRPM(t *testing.T, before, after []byte) {
 			"--upgrade after.rpm",
 			"daemon-reload\ntry-restart holdfast.service\nkill --kill-who=main --signal=HUP holdfast-groups.service\n",
 		},
-		{"--erase holdfast", "stop holdfast-groups.service\nstop holdfast.service\ndaemon-reload\n"},
+		{
+			"--erase holdfast",
+			"stop holdfast-groups.service\nstop holdfast.service holdfast-shutdown.service\ndaemon-reload\n",
+		},
 	} {
 		debian.write("/root/calls", nil)
 		debian.rpm(strings.Fields(step.command)...)
