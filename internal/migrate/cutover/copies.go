@@ -79,6 +79,11 @@ func (c *copies) resume(ctx context.Context, planned *record) (stage, error) {
 		return stageHolding, nil
 	}
 
+	for _, name := range run.record.volumeNames() {
+		if !c.isParked(name) {
+			return c.recheckRest(ctx)
+		}
+	}
 	err := c.recheck(ctx)
 	return run.record.Stage, err
 }
@@ -185,12 +190,6 @@ func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) 
 // answers, it may have had clients since, so the journal goes back to before the last pass.
 func (c *copies) recheck(ctx context.Context) error {
 	run := c.run
-	for _, name := range run.record.volumeNames() {
-		if !c.isParked(name) {
-			return c.recheckRest(ctx)
-		}
-	}
-
 	if run.record.in(stageStopped) {
 		// A volume whose grace period has begun accepts no pass.
 		if err := run.env.withdraw(ctx, run.record.Volumes); err != nil {
@@ -230,20 +229,48 @@ func (c *copies) recheck(ctx context.Context) error {
 	return nil
 }
 
-// recheckRest resumes a switch in which a volume has its clients already. The old server must stay
-// away from that volume's address, so no pass can verify the other copies again.
-func (c *copies) recheckRest(ctx context.Context) error {
-	for _, volume := range c.run.record.Volumes {
+// recheckRest resumes a switch in which a volume has its clients already, and returns the stage to
+// start with. The old server must stay away from that volume's address, so no pass can verify the
+// other copies again.
+func (c *copies) recheckRest(ctx context.Context) (stage, error) {
+	run := c.run
+	for _, volume := range run.record.Volumes {
 		name := volume.Spec.Name
 		age := time.Since(time.Unix(0, volume.State.Stopped))
 		if c.isParked(name) && !c.trustsVerification() {
-			return fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
-				"Make sure that it is stopped, and add --force. If clients have written to it, the volume "+
-				"lacks those writes: copy them through a mount afterward, or try `holdfast switch undo` first",
-				name, age.Round(time.Second))
+			return stageNone, fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
+				"To continue, add --force, which also stops that server if it is back. If clients have written to "+
+				"it, the volume lacks those writes: copy them through a mount afterward, "+
+				"or try `holdfast switch undo` first", name, age.Round(time.Second))
 		}
 	}
-	return c.awaitAddresses(ctx)
+
+	// The stop is not repeated without need, because its command may reach the old server by an
+	// address that is now a volume's.
+	returned, err := c.oldServerHasReturned(ctx)
+	if err != nil || !returned {
+		return run.record.Stage, err
+	}
+	return stageHeld, run.holdAfterRestart(ctx)
+}
+
+// oldServerHasReturned reports whether the old server is seen to run, or to have an address that a
+// volume is waiting for.
+func (c *copies) oldServerHasReturned(ctx context.Context) (bool, error) {
+	run := c.run
+	if run.record.usesGate() && run.env.Kernel.Running() {
+		return true, nil
+	}
+
+	for _, volume := range run.record.Volumes {
+		obstacle, err := console.Ask(ctx, run.env.Console, func(ctx context.Context) (string, error) {
+			return c.addressObstacle(ctx, &volume)
+		})
+		if obstacle != "" || err != nil {
+			return obstacle != "", err
+		}
+	}
+	return false, nil
 }
 
 // trustsVerification reports whether a copy counts as complete without another pass.
@@ -346,6 +373,9 @@ func (c *copies) awaitStopped(ctx context.Context, failure error) error {
 	if failure != nil && !c.run.options.Force {
 		return fmt.Errorf("%w. If the old server has stopped nevertheless, add --force", failure)
 	}
+	if failure != nil {
+		c.run.env.Console.Warn(failure.Error() + ": make sure that the old server has stopped")
+	}
 	return c.awaitAddresses(ctx)
 }
 
@@ -356,20 +386,26 @@ func (c *copies) awaitAddresses(ctx context.Context) error {
 	defer cancel()
 
 	for _, volume := range run.record.Volumes {
-		// The cluster refuses even a dry run with a conflict while the address is in use.
-		request := api.VolumeRequest{Spec: volume.unparked(), DryRun: true}
 		err := run.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
-			_, err := run.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
-			if api.HTTPStatus(err) == http.StatusConflict {
-				return cmp.Or(cause.Of(err).Fields.Obstacle, err.Error()), false, nil
-			}
-			return "", true, err
+			obstacle, err := c.addressObstacle(ctx, &volume)
+			return obstacle, obstacle == "", err
 		})
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// addressObstacle describes what keeps a volume from getting its address, or returns "".
+func (c *copies) addressObstacle(ctx context.Context, volume *volumeRecord) (string, error) {
+	// The cluster refuses even a dry run with a conflict while the address is in use.
+	request := api.VolumeRequest{Spec: volume.unparked(), DryRun: true}
+	_, err := c.run.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
+	if api.HTTPStatus(err) == http.StatusConflict {
+		return cmp.Or(cause.Of(err).Fields.Obstacle, err.Error()), nil
+	}
+	return "", err
 }
 
 // unparked returns the settings of a volume that has taken over.

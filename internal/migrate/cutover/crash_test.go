@@ -29,6 +29,9 @@ type setup struct {
 	localPrograms []string // which write to the old server's files
 	locks         []api.LockStatus
 	holds         []api.Hold // of other machines
+	// oldServerIsBack means that the world has two servers before the command begins. The
+	// invariants then apply from the moment at which the old one is gone.
+	oldServerIsBack bool
 
 	t      *testing.T
 	dir    string
@@ -105,7 +108,7 @@ func (s *setup) useOldServer(w *world) {
 	if w.oldAnswers() || len(s.localPrograms) > 0 {
 		w.locksChanged = true
 		for i := range s.volumes {
-			w.volumes[i].behind = s.copy
+			w.volumes[i].behind = s.copy && !s.oldServerIsBack // --force vouches for that
 		}
 	}
 }
@@ -129,6 +132,8 @@ func (s *setup) violation(w *world) string {
 	oldIsGone := !w.oldRuns && !w.oldHasAddress
 	disturbed := w.gateClosed || w.blocked || w.delegationsOff
 	switch {
+	case s.oldServerIsBack && !oldIsGone:
+		return ""
 	case stage == stageNone && disturbed, stage == stageServed && w.gateClosed:
 		return "the journal does not say that the clients are held"
 	case stage.before(stageHeld) && !oldIsWhole:

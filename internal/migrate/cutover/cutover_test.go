@@ -264,6 +264,49 @@ func TestOpenGateVoidsVerificationOfRemainingCopies(t *testing.T) {
 	}
 }
 
+func TestOldServerReturnsHalfway(t *testing.T) {
+	const handOver = "journal=stopped, start grace, give address, start grace, give address, "
+	const behindGate = "journal=stopped, close gate, stop, " + handOver + "open gate, journal=served"
+	for _, tt := range []struct {
+		setup      setup
+		hasAddress bool
+		want       string
+	}{
+		{copyOfKernel, true, behindGate},
+		{copyOfKernel, false, behindGate},
+		{copyByCommands, true, "journal=stopped, stop, " + handOver + "journal=served"},
+	} {
+		tt.setup.volumes = 2
+		s, before := tt.setup.start(t)
+		rebooted := s.run(state{world: before}, doSwitch, interruptAt("after give address")).state
+		rebooted.gateClosed = false
+		rebooted.blocked = false
+		rebooted.oldRuns = true
+		rebooted.oldHasAddress = tt.hasAddress
+
+		s.oldServerIsBack = true
+		s.options.Force = true
+		end := s.run(rebooted, doSwitch, nil)
+		if got := strings.Join(end.effects, ", "); got != tt.want || end.err != nil {
+			t.Errorf("%s, old server with its address: %t:\n got %s, %v\nwant %s",
+				s.name, tt.hasAddress, got, end.err, tt.want)
+		}
+	}
+}
+
+// The command that stops the old server may reach it by an address that a volume has by now.
+func TestStoppedServerIsNotStoppedAgain(t *testing.T) {
+	kind := copyByCommands
+	kind.volumes = 2
+	s, before := kind.start(t)
+	halfway := s.run(state{world: before}, doSwitch, interruptAt("after give address")).state
+
+	s.options.Force = true
+	if end := s.run(halfway, doSwitch, nil); end.err != nil || slices.Contains(end.effects, "stop") {
+		t.Errorf("got the effects %q and the error %v, want a switch without a second stop", end.effects, end.err)
+	}
+}
+
 // wantOutcome checks that the outcome of a command says all the texts.
 func wantOutcome(t *testing.T, outcome Outcome, texts ...string) {
 	t.Helper()

@@ -141,7 +141,7 @@ func (p *inPlace) resume(ctx context.Context) error {
 	case p.isForOtherFile(earlier):
 		return earlier.errOtherFile()
 	case earlier.in(stageHeld, stageStopped) && gateOpen:
-		return p.holdAfterRestart(ctx)
+		return run.holdAfterRestart(ctx)
 	}
 	return nil
 }
@@ -158,20 +158,6 @@ func (p *inPlace) isForOtherFile(earlier *record) bool {
 func (p *inPlace) isObsolete(complete *record) bool {
 	oldServerIsBack := complete.usesGate() && p.run.env.Kernel.Running()
 	return oldServerIsBack || p.isForOtherFile(complete)
-}
-
-// holdAfterRestart closes the gate again. The old server may have had clients in the meantime, so
-// the recorded locks can no longer be trusted.
-func (p *inPlace) holdAfterRestart(ctx context.Context) error {
-	run := p.run
-	run.record.forgetLocks()
-	// Advancing to the same stage only writes the record.
-	if err := run.writeStage(ctx, run.record.Stage); err != nil {
-		return err
-	}
-
-	_, err := run.env.Gate.Close(ctx, run.record.Gate)
-	return err
 }
 
 func (p *inPlace) describeCapture() string { return "Record the clients' opens and locks." }

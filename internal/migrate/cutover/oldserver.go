@@ -50,6 +50,22 @@ func (s *Switch) holdClients(ctx context.Context) (err error) {
 	return err
 }
 
+// holdAfterRestart closes any gate again. The old server may have had clients in the meantime, so
+// the recorded locks can no longer be trusted.
+func (s *Switch) holdAfterRestart(ctx context.Context) error {
+	s.record.forgetLocks()
+	// Advancing to the same stage only writes the record.
+	if err := s.writeStage(ctx, s.record.Stage); err != nil {
+		return err
+	}
+	if !s.record.usesGate() {
+		return nil
+	}
+
+	_, err := s.env.Gate.Close(ctx, s.record.Gate)
+	return err
+}
+
 // releaseClients gives the clients back to the old server, which ends the switch.
 func (s *Switch) releaseClients(ctx context.Context) error {
 	if err := s.oldServer.release(ctx); err != nil {
