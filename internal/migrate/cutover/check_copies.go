@@ -121,10 +121,24 @@ func (c *copies) check(ctx context.Context) {
 
 	run.report.OutageSeconds = outage.Round(time.Second).Seconds()
 	run.report.KeepsMounts = true
+	c.checkCluster(ctx)
 	if isLocal {
 		c.planGate(ctx, nodes, own)
 		c.checkLocalPrograms()
 	}
+}
+
+// checkCluster checks that the cluster can take over mounted clients.
+func (c *copies) checkCluster(ctx context.Context) {
+	run := c.run
+	status, err := console.Ask(ctx, run.env.Console, func(ctx context.Context) (api.Status, error) {
+		return run.env.Cluster.BriefStatus(ctx, true /* local */)
+	})
+	if err != nil {
+		run.report.add(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
+		return
+	}
+	run.report.checkVersion(status.ClusterVersion)
 }
 
 // splitServer splits the value of copy_from, whose port defaults to that of NFS.

@@ -61,6 +61,9 @@ func (p *inPlace) check(ctx context.Context) error {
 		p.plannedRecord = p.checkKernelServer(ctx)
 	}
 	report.KeepsMounts = p.willStopKernel() || run.record.in(stageServed)
+	if p.willStopKernel() && p.comparison != nil {
+		report.checkVersion(p.clusterVersion)
+	}
 
 	for _, volume := range added.Volumes {
 		report.checkKeys(&volume)
@@ -122,6 +125,7 @@ func (p *inPlace) checkCluster(ctx context.Context) bool {
 		return false
 	}
 	run.existingSpec = &current.Spec
+	p.clusterVersion = status.ClusterVersion
 
 	if run.options.Spec.Notify == nil { // an imported file has no channels, and a switch only adds
 		run.options.Spec.Notify = current.Spec.Notify

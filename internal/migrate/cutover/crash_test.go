@@ -29,6 +29,7 @@ type setup struct {
 	localPrograms []string // which write to the old server's files
 	locks         []api.LockStatus
 	holds         []api.Hold // of other machines
+	version       uint32     // of the cluster, or 0 for the newest
 	// oldServerIsBack means that the world has two servers before the command begins. The
 	// invariants then apply from the moment at which the old one is gone.
 	oldServerIsBack bool

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/predecessor"
 )
@@ -134,6 +135,31 @@ func TestCommandsThatDoNothing(t *testing.T) {
 		end = s.run(end.state, doSwitch, interruptAt("after journal=stopped"))
 		end.oldRuns = true // but without its address
 		wantFailure(t, s.run(end.state, doUndo, nil), "lacks one of its exports", Held, ByNone, NextUndo)
+	}
+}
+
+// A cluster at the version of release 1.0 cannot tell the old server's listings from its own.
+func TestSwitchNeedsFinalUpgrade(t *testing.T) {
+	asksToFinalize := func(finding api.Finding) bool {
+		return finding.Status == api.FindingProblem && strings.Contains(finding.Advice, "finalize-upgrade")
+	}
+	for _, kind := range setups {
+		s, before := kind.start(t)
+		s.version = clusterversion.Oldest
+		s.options.Force = true
+
+		for _, command := range []command{doDryRun, doSwitch} {
+			end := s.run(state{world: before}, command, nil)
+			if !slices.ContainsFunc(end.report.Findings, asksToFinalize) || !s.allServedBy(&end.world, ByOld) {
+				t.Errorf("%s, %s: got the findings %+v and the effects %q, want a refusal that says to finalize",
+					s.name, command, end.report.Findings, end.effects)
+			}
+		}
+
+		s.version = clusterversion.ForeignCookies
+		if err := s.run(state{world: before}, doSwitch, nil).err; err != nil {
+			t.Errorf("%s: got %v, want a switch at the version of release 1.1", s.name, err)
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 )
 
@@ -38,6 +39,17 @@ func (r *Report) warnLostMounts(whose, why, advice string) {
 	}
 	if !slices.Contains(r.Findings, finding) {
 		r.Findings = append(r.Findings, finding)
+	}
+}
+
+// checkVersion reports a problem if the volumes would continue the old server's directory listings
+// at the wrong place. It applies only to a switch in which clients stay mounted.
+func (r *Report) checkVersion(clusterVersion uint32) {
+	if clusterVersion < clusterversion.ForeignCookies {
+		r.add(findingCluster, "cluster", api.FindingProblem,
+			"It still has the formats of release 1.0, so a directory listing that spans the switch could "+
+				"lack names without an error.",
+			"Upgrade all nodes, and run `holdfast node finalize-upgrade`.")
 	}
 }
 

@@ -27,6 +27,8 @@ type inPlace struct {
 	run *Switch
 	// comparison is nil if this machine is not in a cluster that the file fits.
 	comparison *Comparison
+	// clusterVersion is valid if comparison is not nil.
+	clusterVersion uint32
 	// plannedRecord is the switch from the kernel's server that the checks have found possible, or
 	// nil.
 	plannedRecord *record

@@ -1,6 +1,7 @@
 package cutover
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/grouprunner"
@@ -282,6 +284,7 @@ func (m *machine) BriefStatus(ctx context.Context, _ bool) (api.Status, error) {
 		return api.Status{}, err
 	}
 	status := api.Status{Node: "a", Holds: m.setup.holds}
+	status.ClusterVersion = cmp.Or(m.setup.version, clusterversion.Newest)
 	if m.groupRuns {
 		status.Groups = []api.GroupStatus{{Name: "storage", Node: "a"}}
 	}
