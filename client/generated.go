@@ -481,6 +481,13 @@ func (c *Client) SetPredecessor(ctx context.Context, volume string, options Pred
 	return api.OpSetPredecessor.CallNamed(ctx, c.conn(), volume, options)
 }
 
+// HoldListings makes new directory listings on mounts of the old server wait for a minute, so that
+// those in progress can end. The old server would continue them at the wrong place. Repeat it until
+// they have ended, and then withdraw the volume.
+func (c *Client) HoldListings(ctx context.Context, volume string) (api.HeldListings, error) {
+	return api.OpHoldListings.CallNamed(ctx, c.conn(), volume, api.None{})
+}
+
 // Retire makes the old server's file handles stale permanently. Clients that have not mounted again
 // since the switch get errors.
 func (c *Client) Retire(ctx context.Context, volume string) (api.PredecessorStatus, error) {

@@ -27,6 +27,20 @@ var (
 		right.Change, WithoutMajority)
 )
 
+// OpHoldListings makes new directory listings on mounts of the old server wait for a minute, so
+// that those in progress can end. The old server would continue them at the wrong place. Repeat it
+// until they have ended, and then withdraw the volume.
+var OpHoldListings = public[None, HeldListings]("POST /v1/volumes/{volume}/predecessor/hold-listings",
+	right.Change, WithoutMajority)
+
+// HeldListings describes the directory listings that were in progress when new ones were held back.
+type HeldListings struct {
+	// Ended means that no client has continued a listing for ten seconds.
+	Ended bool `json:"ended"`
+	// Clients lists the machines that have continued one in that time.
+	Clients []netip.Addr `json:"clients,omitempty"`
+}
+
 // OpReportHold records which volumes' clients a switch is holding back. The nodes cannot see that,
 // because the packets are dropped at the old server.
 var OpReportHold = public[Hold, Change]("PUT /v1/switch/hold", right.Change)

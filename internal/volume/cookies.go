@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/predecessor"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -103,6 +104,11 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	return status
 }
 
+// Held reports whether a listing that begins at cookie must wait; see Volume.HoldListings.
+func (c *Cookies) Held(cookie uint64) bool {
+	return cookie == 0 && c.Verifier != 0 && c.tx.holdsListings()
+}
+
 // checkVerifier implements Check for a directory whose cookies have no tags.
 func (c *Cookies) checkVerifier(verifier uint64) nfsstatus.Status {
 	if verifier == c.Verifier {
@@ -161,9 +167,36 @@ func (tx *Tx) unchangedSinceSwitch(inode *schema.Inode) bool {
 // part ends.
 func (tx *Tx) Ctime3(h schema.Handle, inode *schema.Inode) int64 {
 	inheritedDir := h.Via != 0 && inode.Type == schema.TypeDir && tx.Predecessor() != nil
+	if inheritedDir && tx.outdatesListing(inode) {
+		// This differs from the predecessor's time, and from the one below.
+		return inode.Ctime + 2
+	}
 	if inheritedDir && tx.unchangedSinceSwitch(inode) && tx.Version() >= clusterversion.ForeignCookies {
 		// One nanosecond is enough to make the client drop its cache.
 		return inode.Ctime + 1
 	}
 	return inode.Ctime
+}
+
+// HoldListings says whether new listings on mounts of the predecessor must wait, so that none is in
+// progress when a switch is undone. That server would take the volume's cookies for its own. No
+// cookie can prevent that: with one that is no valid offset, seekdir(3) fails on Linux clients.
+//
+// The hold is not replicated, and so must affect only read-only transactions.
+func (v *Volume) HoldListings(held bool) { v.listingsHeld.Store(held) }
+
+// holdsListings reports whether HoldListings is in effect. A write ends that, because it rules out
+// an undo.
+func (tx *Tx) holdsListings() bool {
+	if !tx.v.listingsHeld.Load() || !tx.ReadOnly() {
+		return false
+	}
+	former := tx.Predecessor()
+	return former.In(predecessor.Grace, predecessor.Switched) && !former.Written
+}
+
+// outdatesListing reports whether inode is a directory that must look changed, so that clients drop
+// its cached listing. They would otherwise begin new listings without a request that can be held.
+func (tx *Tx) outdatesListing(inode *schema.Inode) bool {
+	return inode.Type == schema.TypeDir && tx.holdsListings() && tx.unchangedSinceSwitch(inode)
 }

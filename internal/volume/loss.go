@@ -61,5 +61,11 @@ func (v *Volume) Completeness() Completeness {
 // may have produced. After a switch, the result also exceeds the predecessor's change attributes.
 func (tx *Tx) ChangeAttr(inode *schema.Inode) uint64 {
 	lossOffset := uint64(tx.meta.State.Losses) << epochBits
-	return inode.Change + lossOffset + tx.meta.Switch.Predecessor.ChangeBase()
+	change := inode.Change + lossOffset + tx.meta.Switch.Predecessor.ChangeBase()
+	if tx.outdatesListing(inode) {
+		// A real change gives a higher value still, because the client's registration has taken an
+		// index since the switch.
+		return change + 1
+	}
+	return change
 }

@@ -71,6 +71,7 @@ type Volume struct {
 	onAudit  func([]schema.AuditRecord)
 
 	checkpointedBytes atomic.Uint64 // see Footprint
+	listingsHeld      atomic.Bool   // see HoldListings
 
 	// checkpointMu serializes Checkpoint and Install.
 	checkpointMu wait.Mutex

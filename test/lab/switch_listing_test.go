@@ -93,3 +93,52 @@ func TestListingAcrossSwitch(t *testing.T) {
 		finish()
 	})
 }
+
+// scanner lists a directory again and again, and prints how each listing went. Like rsync, it asks
+// the server something between two parts, so that a pause finds it in the middle of a listing.
+const scanner = `my ($getdents, $fstatfs, $state) = @ARGV;
+$| = 1;
+while (1) {
+	my $isLast = -e "/tmp/enough";
+	sysopen(my $handle, "alone", 0) or die;
+	my (%seen, $count, $size);
+	my $buffer = "\0" x 4096;
+	while (($size = syscall($getdents, fileno($handle), $buffer, 4096)) > 0) {
+		$seen{$_} = ++$count for substr($buffer, 0, $size) =~ /\d{100}/g;
+		syscall($fstatfs, fileno($handle), $buffer);
+		select(undef, undef, undef, 0.05);
+	}
+	my $different = keys %seen;
+	print $size < 0 ? "failed" : $count == 1500 && $different == 1500 ? "complete" : "WRONG";
+	print ": $state, $count names, $different different\n";
+	last if $isLast;
+}
+mkdir("$state.done");
+`
+
+// TestListingAcrossUndo keeps scans running during an undo. The client has the directory in its
+// cache by then, so the scans send no READDIR by which the volume could notice them.
+func TestListingAcrossUndo(t *testing.T) {
+	needPrograms(t, "perl")
+	for _, fs := range []string{"ext4", "xfs"} {
+		t.Run(fs, func(t *testing.T) {
+			s := newOldServer(t, fs, "cd /srv/files; "+listedDirs, "/srv/files"+rootAccess+")")
+			s.each(0, "mount -t nfs -o vers=$v,nolock,rsize=16384,actimeo=1 "+clusterAddr+":/srv/files /mnt/$v")
+			s.sh(switchCommand)
+
+			calls := strconv.Itoa(syscall.SYS_GETDENTS64) + " " + strconv.Itoa(syscall.SYS_FSTATFS)
+			sh(t, s.clients[0], "cat >/tmp/scanner <<'END'\n"+scanner+"END")
+			s.each(0, "perl /tmp/scanner "+calls+" /tmp/scan$v >/tmp/scan$v.out 2>&1 &")
+			s.each(0, "until [ -s /tmp/scan$v.out ]; do sleep .2; done")
+
+			// The pause outlasts the client's cache of attributes.
+			t.Log(s.sh("$H switch undo --start 'sleep 2; " + startKnfsd + "'"))
+			out := s.each(0, "touch /tmp/enough; until [ -e /tmp/scan$v.done ]; do sleep .2; done; cat /tmp/scan$v.out")
+			for line := range strings.Lines(out) {
+				if !strings.HasPrefix(line, "complete") {
+					t.Errorf("a listing ended with %q, want it to be complete", line)
+				}
+			}
+		})
+	}
+}

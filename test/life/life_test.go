@@ -59,6 +59,7 @@ var leftOut = map[*api.Operation]string{
 
 	api.OpCopy.Operation:           needsOldServer,
 	api.OpSetPredecessor.Operation: needsOldServer,
+	api.OpHoldListings.Operation:   needsOldServer,
 	api.OpWithdraw.Operation:       needsOldServer,
 	api.OpRetire.Operation:         needsOldServer,
 	api.OpReportHold.Operation:     needsOldServer,

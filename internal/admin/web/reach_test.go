@@ -27,6 +27,7 @@ var unreachable = map[string]string{
 
 	// `holdfast switch` runs as root beside the old server.
 	"Copy":           "a step of `holdfast switch copy`",
+	"HoldListings":   "a step of `holdfast switch undo`",
 	"Predecessor":    "a step of `holdfast switch`; Status has the stage and the old clients",
 	"ReportHold":     "a step of `holdfast switch`",
 	"SetPredecessor": "a step of `holdfast switch`",

@@ -150,9 +150,9 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 	if !s.record.in(stageServed, stageUndoing) {
 		return nil
 	}
-	serving, known := s.servingVolumes(ctx)
-	if !known {
-		return nil
+	serving, err := s.servingVolumes(ctx)
+	if err != nil {
+		return nil // the caller reports the error that has stopped the undo
 	}
 	if len(serving) < len(s.record.Volumes) {
 		return s.turnForward(ctx, serving)
@@ -196,15 +196,14 @@ func (s *Switch) turnForward(ctx context.Context, serving map[string]api.Predece
 	return nil
 }
 
-// servingVolumes returns the volumes that have taken over, and have not been withdrawn. known is
-// false if the cluster has not answered.
-func (s *Switch) servingVolumes(ctx context.Context) (serving map[string]api.PredecessorStatus, known bool) {
+// servingVolumes returns the volumes that have taken over, and have not been withdrawn.
+func (s *Switch) servingVolumes(ctx context.Context) (map[string]api.PredecessorStatus, error) {
 	current, err := s.env.config(ctx)
 	if err != nil {
-		return nil, false
+		return nil, err
 	}
 
-	serving = map[string]api.PredecessorStatus{}
+	serving := map[string]api.PredecessorStatus{}
 	for _, name := range s.record.volumeNames() {
 		volume := current.Spec.Volume(name)
 		if volume == nil {
@@ -212,12 +211,12 @@ func (s *Switch) servingVolumes(ctx context.Context) (serving map[string]api.Pre
 		}
 		status, err := s.env.predecessor(ctx, name)
 		if err != nil {
-			return nil, false
+			return nil, err
 		}
 		outOfService := volume.Parked() || status.Stage == predecessor.Withdrawn
 		if isFinal(&status) || !outOfService {
 			serving[name] = status
 		}
 	}
-	return serving, true
+	return serving, nil
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
@@ -30,6 +31,8 @@ type setup struct {
 	locks         []api.LockStatus
 	holds         []api.Hold // of other machines
 	version       uint32     // of the cluster, or 0 for the newest
+	// listingTime is how long a client goes on listing a directory of a volume.
+	listingTime map[string]time.Duration
 	// oldServerIsBack means that the world has two servers before the command begins. The
 	// invariants then apply from the moment at which the old one is gone.
 	oldServerIsBack bool
@@ -256,7 +259,7 @@ func (s *setup) run(from state, command command, fault func(moment) error) resul
 		ctx, cancel := context.WithCancel(platform.With(t.Context(), platform.OS))
 		defer cancel()
 
-		m := &machine{world: from.world, setup: s}
+		m := &machine{world: from.world, setup: s, began: time.Now(), listingsEnded: map[string]bool{}}
 		last := from.world
 		disturbed := false
 		m.interfere = func(point string) error {

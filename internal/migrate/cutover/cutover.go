@@ -236,11 +236,6 @@ func (s *Switch) Undo(ctx context.Context) error {
 	s.chooseOldServer()
 	s.env.Console.OutliveTerminal()
 
-	// In these two stages, no volume has answered a client yet.
-	if !s.record.in(stageHolding, stageHeld) {
-		s.env.Console.Say("A directory listing that spans the undo may miss names without an error. " +
-			"Stop any backup or other scan that is running now, and repeat it afterward.")
-	}
 	if err := s.oldServer.canStart(ctx); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
@@ -231,6 +232,42 @@ func TestRefusedUndo(t *testing.T) {
 
 		s.locks = []api.LockStatus{{V3: true}}
 		wantFailure(t, s.run(switched, doUndo, nil), "NFSv3 clients", NotHeld, ByHoldfast, NextRetire)
+	}
+}
+
+func TestUndoLetsListingsEnd(t *testing.T) {
+	for _, kind := range setups {
+		s, before := kind.start(t)
+		switched := s.run(state{world: before}, doSwitch, nil).state
+		lastVolume := s.file.Volumes[s.volumes-1].Name
+
+		s.listingTime = map[string]time.Duration{lastVolume: time.Minute}
+		if err := s.run(switched, doUndo, nil).err; err != nil {
+			t.Errorf("%s: got %v, want the undo to wait for a short listing", s.name, err)
+		}
+
+		s.listingTime[lastVolume] = time.Hour
+		refused := s.run(switched, doUndo, nil)
+		unchanged := refused.stage() == stageServed && refused.volumes == switched.volumes && !refused.gateClosed
+		if !strings.Contains(fmt.Sprint(refused.err), "stop the backups") || !unchanged {
+			t.Errorf("%s: got the error %v and the effects %q, want a refusal that leaves all as it was",
+				s.name, refused.err, refused.effects)
+		}
+	}
+}
+
+func TestUndoWithEarlierRelease(t *testing.T) {
+	s, before := copyByCommands.start(t)
+	switched := s.run(state{world: before}, doSwitch, nil).state
+
+	undone := s.run(switched, doUndo, func(now moment) error {
+		if now.name == "before hold listings" {
+			return errNotFound
+		}
+		return nil
+	})
+	if undone.err != nil || !strings.Contains(undone.warnings, "may lack names") {
+		t.Errorf("got the error %v and the warnings %q, want an undo that warns", undone.err, undone.warnings)
 	}
 }
 

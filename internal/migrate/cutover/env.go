@@ -80,6 +80,7 @@ type Cluster interface {
 	Copy(ctx context.Context, volume string, request api.CopyRequest) (api.CopyResult, error)
 	Predecessor(ctx context.Context, volume string) (api.PredecessorStatus, error)
 	SetPredecessor(ctx context.Context, volume string, state predecessor.State) (api.PredecessorStatus, error)
+	HoldListings(ctx context.Context, volume string) (api.HeldListings, error)
 	Withdraw(ctx context.Context, volume string) (api.PredecessorStatus, error)
 }
 

@@ -74,6 +74,9 @@ type machine struct {
 	effects  []string
 	harm     string
 	warnings string
+
+	began         time.Time
+	listingsEnded map[string]bool // by volume
 }
 
 func (m *machine) env() Env {
@@ -422,12 +425,26 @@ func (m *machine) startGrace(name string, state *predecessor.State) {
 	m.volume(name).stage = predecessor.Grace
 }
 
+func (m *machine) HoldListings(ctx context.Context, name string) (api.HeldListings, error) {
+	if err := m.call(ctx, "hold listings"); err != nil {
+		return api.HeldListings{}, err
+	}
+	if time.Since(m.began) < m.setup.listingTime[name] && !m.gateClosed {
+		return api.HeldListings{Clients: []netip.Addr{netip.MustParseAddr("10.0.0.7")}}, nil
+	}
+	m.listingsEnded[name] = !m.gateClosed // a listing behind the gate is only interrupted
+	return api.HeldListings{Ended: true}, nil
+}
+
 func (m *machine) Withdraw(ctx context.Context, name string) (api.PredecessorStatus, error) {
 	if err := m.call(ctx, "withdraw"); err != nil {
 		return api.PredecessorStatus{}, err
 	}
 	if m.volume(name).written {
 		return api.PredecessorStatus{}, errConflict
+	}
+	if m.setup.listingTime[name] > 0 && !m.listingsEnded[name] {
+		m.harm = fmt.Sprintf("the old server continues a listing of volume %s", name)
 	}
 	m.volume(name).stage = predecessor.Withdrawn
 	return api.PredecessorStatus{}, m.done("withdraw")

@@ -77,7 +77,7 @@ var steps = []step{
 		next:     stageServed,
 		describe: describeIf((*record).keepsMounts, "End the pause."),
 		do:       (*Switch).admitClients,
-		undo:     func(s *Switch, ctx context.Context) error { return s.source.withdraw(ctx) },
+		undo:     (*Switch).withdrawVolumes,
 	},
 	{
 		stage:    stageServed,

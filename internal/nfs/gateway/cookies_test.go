@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"encoding/binary"
 	"slices"
 	"testing"
 
@@ -104,4 +105,44 @@ func TestInheritedDirectoryLooksChanged(t *testing.T) {
 	if dir != file+1 {
 		t.Errorf("the directory has the ctime %x, want the file's %x plus 1", dir, file)
 	}
+}
+
+func TestHeldListings(t *testing.T) {
+	c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
+	begin := func(dir string, want nfsstatus.Status) {
+		t.Helper()
+		c.want(want)(c.call3(proc3Readdir, dir, zero, zero, 4096))
+		c.want(want)(c.call3(proc3ReaddirPlus, dir, zero, zero, 4096, 4096))
+		c.want(want)(c.on(dir, op4Readdir, zero, zero, 4096, 4096, bitmap(20)))
+	}
+	// versions returns the ctime and the change attribute, by which clients notice a change.
+	versions := func(handle string) [2]uint64 {
+		v3 := c.ok(c.call3(proc3GetAttr, handle))
+		v3.Fixed(76)
+		v4 := c.ok(c.on(handle, op4GetAttr, bitmap(3)))
+		rest := v4.Rest()
+		return [2]uint64{v3.Uint64(), binary.BigEndian.Uint64(rest[len(rest)-8:])}
+	}
+	dir := versions(oldRoot)
+	file := versions("free")
+	_, cookie := c.nextName(4, 0, 64)
+
+	c.g.cfg.Volume.HoldListings(true)
+	begin(oldRoot, nfsstatus.ErrDelay)
+	begin(string(c.fh), nfsstatus.OK) // a new mount does not go back to the old server
+	for _, version := range []int{3, 4} {
+		if name, _ := c.nextName(version, cookie, 4096); name == "" {
+			t.Errorf("NFSv%d: the listing in progress has ended, want its second name", version)
+		}
+	}
+	if held := versions(oldRoot); held[0] == dir[0] || held[1] == dir[1] {
+		t.Errorf("the directory has the versions %x, want others than %x, so that clients drop it", held, dir)
+	}
+	if held := versions("free"); held != file {
+		t.Errorf("the file has the versions %x, want %x as before", held, file)
+	}
+
+	// After a write, there is no undo to wait for.
+	c.ok(c.call3(proc3Remove, oldRoot, "free"))
+	begin(oldRoot, nfsstatus.OK)
 }

@@ -86,6 +86,9 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 	if st != stOK {
 		return c.fail(st, &dir)
 	}
+	if cookies.Held(cookie) {
+		return c.fail(stJukebox, &dir)
+	}
 	if st := c.mayList(&dir, &cookies, cookie, verifier); st != stOK {
 		return c.fail(st, &dir)
 	}

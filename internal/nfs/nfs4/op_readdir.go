@@ -43,6 +43,10 @@ func opReaddir(c *compound) nfsstatus.Status {
 	}
 
 	cookies := c.tx.Cookies(c.cur.handle, c.peekFile(&c.cur))
+	if cookies.Held(args.cookie) {
+		return nfsstatus.ErrDelay
+	}
+
 	// In an inherited directory, the cookie may be one of the volume's predecessor. Checking that
 	// depends on the names, so it waits until list has checked the caller's permission.
 	if cookies.Inherited {

@@ -36,6 +36,12 @@ const (
 	notifyRetry = time.Second
 	// maxFormerClients bounds the record of the machines that use old mounts.
 	maxFormerClients = 1 << 14
+	// listingHold is how long new listings wait after the last request for that. It covers the rest
+	// of an undo up to the withdrawal, and ends the wait if the command was killed.
+	listingHold = time.Minute
+	// listingSilence is the time without a request after which a listing counts as ended. The last
+	// reply proves nothing, because the client hands the names to its program later.
+	listingSilence = 10 * time.Second
 )
 
 // inheritance does the leader's work for the clients that a volume has taken over from another
@@ -54,12 +60,16 @@ type inheritance struct {
 	mu      sync.Mutex
 	since   time.Time
 	clients map[netip.Addr]*formerClient
+	// heldSince is when new listings began to wait, or zero if they do not. heldUntil is when they
+	// may go on.
+	heldSince, heldUntil time.Time
 }
 
 // formerClient is a machine that still uses file handles of the predecessor.
 type formerClient struct {
 	api.FormerClient
-	v3 bool // it has used NFSv3
+	v3     bool      // it has used NFSv3
+	listed time.Time // when it last got a part of a directory listing
 }
 
 // applied is called after entries were applied, one of which may have started a grace period.
@@ -77,6 +87,47 @@ func (h *inheritance) begin() {
 	h.sawRequest.Store(false)
 	h.since = time.Now()
 	h.clients = map[netip.Addr]*formerClient{}
+	h.releaseListingsLocked()
+}
+
+// holdListings makes new listings wait for listingHold from now, and describes the others.
+func (h *inheritance) holdListings() api.HeldListings {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	now := time.Now()
+	if h.heldSince.IsZero() {
+		h.heldSince = now
+		h.volume.HoldListings(true)
+	}
+	h.heldUntil = now.Add(listingHold)
+	time.AfterFunc(listingHold, h.expireHold)
+
+	var listings api.HeldListings
+	for addr, client := range h.clients {
+		if now.Sub(client.listed) < listingSilence {
+			listings.Clients = append(listings.Clients, addr)
+		}
+	}
+	slices.SortFunc(listings.Clients, netip.Addr.Compare)
+
+	// Listings that clients serve from their caches cannot be seen, and get the same time to end.
+	listings.Ended = len(listings.Clients) == 0 && now.Sub(h.heldSince) >= listingSilence
+	return listings
+}
+
+// expireHold lets new listings go on, unless the hold has been renewed.
+func (h *inheritance) expireHold() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !time.Now().Before(h.heldUntil) {
+		h.releaseListingsLocked()
+	}
+}
+
+func (h *inheritance) releaseListingsLocked() {
+	h.heldSince = time.Time{}
+	h.volume.HoldListings(false)
 }
 
 // noteReply records that an NFS request has arrived. If the request has succeeded with a file
@@ -97,6 +148,7 @@ func (h *inheritance) noteReply(req *request, succeeded bool, when time.Time) {
 
 	addr := req.Client.Addr().Unmap().WithZone("")
 	usesV3 := req.Call.Vers == nfs3.Version
+	_, lists := req.Listing()
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -112,6 +164,9 @@ func (h *inheritance) noteReply(req *request, succeeded bool, when time.Time) {
 	}
 	client.Last = when
 	client.v3 = client.v3 || usesV3
+	if lists {
+		client.listed = when
+	}
 }
 
 // run ends each grace period, until ctx is done.
@@ -411,6 +466,11 @@ func (s *Server) startGrace(ctx context.Context, state predecessor.State) (api.P
 	server.State = state
 	command := dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: server, Switch: true}}
 	return s.advanceSwitch(ctx, command, "the volume takes over the clients of "+previous.Name)
+}
+
+// holdListings implements api.OpHoldListings.
+func (s *Server) holdListings(context.Context, api.None) (api.HeldListings, error) {
+	return s.inheritance.holdListings(), nil
 }
 
 // withdraw implements api.OpWithdraw.

@@ -24,6 +24,7 @@ func Routes(router *leader.Router) []apiserver.Route {
 		leader.Handle(router, api.OpHealth, (*Server).health),
 		leader.Handle(router, api.OpPredecessor, (*Server).predecessor),
 		leader.Handle(router, api.OpSetPredecessor, (*Server).startGrace),
+		leader.Handle(router, api.OpHoldListings, (*Server).holdListings),
 		leader.Handle(router, api.OpWithdraw, (*Server).withdraw),
 		leader.Handle(router, api.OpRetire, (*Server).retireHandles),
 
