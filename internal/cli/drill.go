@@ -40,7 +40,8 @@ file to the export and removes it at the end.
 
 The export must allow this machine to write. On a node, the command uses the node's address in the
 client network. You need root, unless the export has the option "insecure". Nothing is mounted on
-this machine.
+this machine. If the export belongs to root and squashes root, and you have not named it with
+--export, the command adds a temporary export with the same clients, and removes it at the end.
 
 With --report, the command first checks every node, and measures latency and throughput from this
 machine. The measurement loads the volume for up to about 20 seconds, and temporarily uses up to a
@@ -71,30 +72,33 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 			}
 			cfg.Moves = drill.Moves(move, to, back)
 			cfg.Record = func(ctx context.Context) (api.Change, error) { return c.ReportDrill(ctx, volume) }
-			if cmd.Flags().Changed("report") {
-				return drillWithReport(cmd.Context(), o, c, volume, cfg, reportPath)
-			}
+			return drill.WithWritableExport(cmd.Context(), cfg, c, func(cfg drill.Config) error {
+				if cmd.Flags().Changed("report") {
+					return drillWithReport(cmd.Context(), o, c, volume, cfg, reportPath)
+				}
 
-			line := o.progress()
-			cfg.Note = line.say
-			res, err := drill.Run(cmd.Context(), cfg)
-			line.end()
-			if err != nil {
-				return err
-			}
+				line := o.progress()
+				cfg.Note = line.say
+				res, err := drill.Run(cmd.Context(), cfg)
+				line.end()
+				if err != nil {
+					return err
+				}
 
-			o.warn(res.Warnings)
-			err = o.print(drillOutput{Volume: volume, DrillResult: res, OK: res.OK()}, func() error {
-				printDrill(o, res)
+				o.warn(res.Warnings)
+				err = o.print(drillOutput{Volume: volume, DrillResult: res, OK: res.OK()}, func() error {
+					printDrill(o, res)
+					return nil
+				})
+				if err != nil {
+					return err
+				}
+				if !res.OK() {
+					return fmt.Errorf("the drill of volume %s failed: a client must never notice more than a pause",
+						volume)
+				}
 				return nil
 			})
-			if err != nil {
-				return err
-			}
-			if !res.OK() {
-				return fmt.Errorf("the drill of volume %s failed: a client must never notice more than a pause", volume)
-			}
-			return nil
 		}),
 	}
 

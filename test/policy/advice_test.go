@@ -14,6 +14,7 @@ var givesUp = regexp.MustCompile("`holdfast (node (replace|confirm-off)|recover|
 // adviceEvidence lists the files in internal whose messages name such a command, with the evidence
 // on which they do so. Package alert has its own test, and help texts describe rather than advise.
 var adviceEvidence = map[string]string{
+	"admin/drill/scratch.go":          "the drill has just added that export, under a new name",
 	"admin/workflow/access.go":        "the node has no connection, and the administrator wants to replace it",
 	"admin/workflow/repair.go":        "api.NodeStatus.Gone",
 	"admin/workflow/rotation.go":      "the node has never reported to the cluster",

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -47,7 +48,7 @@ type Config struct {
 	// mount.
 	Address, Export string
 	// Volume is the volume's name, and NFS4Root is its NFSv4 root, if it has one. They are used
-	// only for the commands that errors suggest.
+	// only for a temporary export, and for the commands that errors suggest.
 	Volume, NFS4Root string
 	// From is the client's source address. If it is zero, the kernel chooses one. When the drill
 	// runs on a node, From must be the node's own address; otherwise the kernel would choose the
@@ -68,6 +69,9 @@ type Config struct {
 	Note func(text string)
 	// Record, if not nil, is called after a passed drill to tell the cluster.
 	Record func(ctx context.Context) (api.Change, error)
+
+	// chosenClients are those of the export, if SetTarget has chosen it.
+	chosenClients []config.Client
 }
 
 // Move moves the volume. It returns the old and the new node once the new node is serving.

@@ -51,10 +51,8 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	ctx, cancel := context.WithTimeout(ctx, mountTimeout+cfg.Slack)
 	defer cancel()
 
-	var random [6]byte
-	_, _ = rand.Read(random[:]) // never fails
 	created := &probe{
-		name:    FilePrefix + hex.EncodeToString(random[:]),
+		name:    randomName(),
 		quit:    make(chan struct{}),
 		stopped: make(chan struct{}),
 	}
@@ -84,6 +82,13 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 		return nil, fmt.Errorf("lock the drill's file: %w", err)
 	}
 	return created, nil
+}
+
+// randomName returns a name for a drill's file or export.
+func randomName() string {
+	var random [6]byte
+	_, _ = rand.Read(random[:]) // never fails
+	return FilePrefix + hex.EncodeToString(random[:])
 }
 
 // mountAndOpen mounts the export and opens a file in its root. If only the open fails, it still
@@ -146,11 +151,11 @@ func explainOpen(ctx context.Context, cfg *Config, auth *rpc.Auth, err error) er
 			"or choose another export with --export: %w", cfg.Export, err)
 	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
 		ownExport := path.Join(cfg.NFS4Root, "/drill")
-		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
+		return squashedError{fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
 			"the export rules map that user to another (root_squash, all_squash). "+
 			"Run the drill in an export of its own, with `--export %s`. If that export does not exist yet, "+
 			"first run `holdfast export add %s %s --mode 0777 --client '%s:rw'` (%w)",
-			cfg.Export, auth.UID, ownExport, cfg.Volume, ownExport, sourceAddr(ctx, cfg), err)
+			cfg.Export, auth.UID, ownExport, cfg.Volume, ownExport, sourceAddr(ctx, cfg), err)}
 	}
 	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 }

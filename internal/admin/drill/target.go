@@ -72,6 +72,9 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 			volume.Name)
 	case cfg.Export == "":
 		cfg.Export = defaultExport(volume, plain)
+		if export := volume.Export(cfg.Export); export != nil {
+			cfg.chosenClients = export.Clients
+		}
 	case !slices.Contains(paths, cfg.Export):
 		return api.NotFound("export", cfg.Export, paths)
 	}

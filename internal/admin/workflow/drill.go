@@ -36,5 +36,11 @@ func (r Replicas) Drill(ctx context.Context, name string, request api.DrillReque
 	if err := cfg.SetTarget(ctx, state.Spec(), &volume.Spec, self.Peer); err != nil {
 		return api.DrillResult{}, err
 	}
-	return drill.Run(ctx, cfg)
+
+	var result api.DrillResult
+	err = drill.WithWritableExport(ctx, cfg, Volumes{Env: r.Env}, func(cfg drill.Config) (err error) {
+		result, err = drill.Run(ctx, cfg)
+		return err
+	})
+	return result, err
 }

@@ -61,7 +61,7 @@ func (w Volumes) UpdateExport(ctx context.Context, name string, request api.Expo
 // DeleteExport removes an export, and deletes its files if asked to.
 func (w Volumes) DeleteExport(ctx context.Context, name string, options api.ExportOptions) (api.Change, error) {
 	if options.DeleteData {
-		return w.destroy(ctx, name, options.Path)
+		return w.DestroyExport(ctx, name, options.Path)
 	}
 
 	// A SetExport without an Export removes the one at its path.
@@ -311,9 +311,9 @@ func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	return w.refuseLocked(ctx, name, snapshots)
 }
 
-// destroy removes the named volume's export at path if there is one, and deletes everything at and
-// below path. Once the checks have passed, canceling ctx no longer stops it.
-func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, error) {
+// DestroyExport removes the named volume's export at path if there is one, and deletes everything
+// at and below path. Once the checks have passed, canceling ctx no longer stops it.
+func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Change, error) {
 	state, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.Change{}, err
@@ -353,7 +353,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 		// the node has caught up, the deletion starts over.
 		w.AwaitEffect(ctx)
 		if _, current, stateErr := w.volume(ctx, name); stateErr == nil && current.Spec.Export(path) != nil {
-			return w.destroy(ctx, name, path)
+			return w.DestroyExport(ctx, name, path)
 		}
 	}
 	if err != nil {
