@@ -78,7 +78,7 @@ var (
 	OpAwaitSettings = api.Declare[SettingsRevision, api.None]("POST "+Prefix+"/volumes/{volume}/await-settings",
 		right.Command)
 	// OpWithdrawals is like OpAwaitSettings, and then returns warnings about the clients that have
-	// just lost a credential. It returns each only once. Releases before 1.2 lack it.
+	// just lost a credential or an export. It returns each only once. Releases before 1.2 lack it.
 	OpWithdrawals = api.Declare[SettingsRevision, []string]("POST "+Prefix+"/volumes/{volume}/withdrawals",
 		right.Command)
 	// OpShutdown returns how the node's machine depends on the cluster. If its option is true, it

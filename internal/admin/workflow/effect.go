@@ -90,15 +90,19 @@ func (e Env) awaitWithdrawal(ctx context.Context, cmd *cluster.Command, before, 
 	e.warnUnconfirmed(ctx, after, risk)
 }
 
-// warnOfAffectedClients names the NFS clients that rely on a credential which a command has taken
-// away, and says what they must do. state is the one after the command.
-func (e Env) warnOfAffectedClients(ctx context.Context, cmd *cluster.Command, state *cluster.State) {
+// warnOfAffectedClients names the NFS clients that rely on a credential or on access which a
+// command has taken away, and says what they must do. state is the one after the command.
+func (e Env) warnOfAffectedClients(ctx context.Context, cmd *cluster.Command, before, state *cluster.State) {
+	changed := cluster.ChangedVolumes(before, state)
+
 	var volumes []*cluster.Volume
 	for i := range state.Volumes {
 		volume := &state.Volumes[i]
 		changesKeys := cmd.SetKeys != nil && cmd.SetKeys.Volume == volume.Spec.Name
 		endsCertificates := cmd.Revoke != nil || cmd.RemoveUser != nil || cmd.FinishRotation != nil
-		if changesKeys || (endsCertificates && volume.Spec.MentionsTLS()) {
+		changesAccess := slices.Contains(changed, volume) &&
+			before.VolumeByID(volume.ID).Spec.MayLoseClients(&volume.Spec)
+		if changesKeys || changesAccess || (endsCertificates && volume.Spec.MentionsTLS()) {
 			volumes = append(volumes, volume)
 		}
 	}

@@ -100,7 +100,7 @@ func (e Env) execute(ctx context.Context, cmd cluster.Command) (cluster.Result, 
 	waiting.Go(func() { e.awaitWithdrawal(ctx, &cmd, before, after) })
 	e.awaitSettings(ctx, after, cluster.ChangedVolumes(before, after)...)
 	waiting.Wait()
-	e.warnOfAffectedClients(ctx, &cmd, after)
+	e.warnOfAffectedClients(ctx, &cmd, before, after)
 	return result, nil
 }
 

@@ -523,6 +523,19 @@ func (e *Export) warning(key string, before any) string {
 	return ""
 }
 
+// MayLoseClients reports whether an export of v is missing from next, or has other clients there.
+func (v *VolumeSpec) MayLoseClients(next *VolumeSpec) bool {
+	clients := make(map[string][]Client, len(next.Exports))
+	for i := range next.Exports {
+		clients[next.Exports[i].Path] = next.Exports[i].Clients
+	}
+
+	same := func(a, b Client) bool { return a.Match == b.Match && slices.Equal(a.Options, b.Options) }
+	return slices.ContainsFunc(v.Exports, func(export Export) bool {
+		return !slices.EqualFunc(export.Clients, clients[export.Path], same)
+	})
+}
+
 // clientsWarning describes the access and the protection that e's client list takes away, if any.
 func (e *Export) clientsWarning(old *Export) string {
 	var lost []string

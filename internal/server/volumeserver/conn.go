@@ -36,7 +36,8 @@ type clientConn struct {
 	readsAside atomic.Int32 // unfinished reads that have gone to workers
 	// lastAuth is the credential of the last call, whose memory the next may share (rpc.ParseCall).
 	// Only the connection's reader uses it.
-	lastAuth rpc.Auth
+	lastAuth   rpc.Auth
+	exportUses exportUses
 }
 
 // Each slow read raises a connection's slowness by slowStep, and each fast one lowers it by one.

@@ -93,6 +93,7 @@ func (q *requests) count(req *request, reply []byte) {
 	answered := reply != nil
 	succeeded := answered && result == nfsstatus.OK
 	q.inheritance.noteReply(req, succeeded, pending.admittedAt.Add(took))
+	req.conn.exportUses.note(req, succeeded)
 
 	// Unlike the metrics, the load includes the time before the request was admitted.
 	load := req.meterSample(result, len(reply))

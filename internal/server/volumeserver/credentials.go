@@ -224,9 +224,10 @@ func (s *Server) withdrawals(ctx context.Context, want peerapi.SettingsRevision)
 	}
 	s.tls.closeUntrusted() // in case that is still under way
 
+	warnings = s.lossWarnings(ctx)
 	byRemedy := s.access.credentials.takeWithdrawals()
 	if len(byRemedy) == 0 {
-		return nil, nil
+		return warnings, nil
 	}
 
 	locks := s.locksByAddress()
@@ -237,8 +238,17 @@ func (s *Server) withdrawals(ctx context.Context, want peerapi.SettingsRevision)
 }
 
 // describeWithdrawal returns the warning about the clients of a volume that need the same remedy.
-// It names those with locks first.
 func describeWithdrawal(volume string, clients []netip.Addr, locks map[netip.Addr]int, remedy string) string {
+	text := fmt.Sprintf("volume %s: this affects the clients %s, because %s",
+		volume, nameClients(clients, locks), remedy)
+	if slices.ContainsFunc(clients, func(client netip.Addr) bool { return locks[client] > 0 }) {
+		text += ". A client that is refused for 90 seconds can lose its locks"
+	}
+	return text
+}
+
+// nameClients lists some of the clients, beginning with those that hold locks.
+func nameClients(clients []netip.Addr, locks map[netip.Addr]int) string {
 	slices.SortFunc(clients, func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(locks[b], locks[a]), a.Compare(b)) })
 
 	var names []string
@@ -252,10 +262,5 @@ func describeWithdrawal(volume string, clients []netip.Addr, locks map[netip.Add
 	if more := len(clients) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
-
-	text := fmt.Sprintf("volume %s: this affects the clients %s, because %s", volume, strings.Join(names, ", "), remedy)
-	if locks[clients[0]] > 0 {
-		text += ". A client that is refused for 90 seconds can lose its locks"
-	}
-	return text
+	return strings.Join(names, ", ")
 }

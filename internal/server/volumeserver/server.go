@@ -189,6 +189,10 @@ func (s *Server) useSettings(next *cluster.Settings) {
 func (s *Server) useSpec(old, spec *config.VolumeSpec) {
 	s.log.Info("the volume's configuration has changed")
 
+	if old.MayLoseClients(spec) {
+		s.rememberRules()
+	}
+
 	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
 	// exports stay in effect.
 	err := s.access.setExports(spec)
