@@ -72,6 +72,9 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
+			if err := host.refuseExposedKeys(); err != nil {
+				return err
+			}
 			if flags.serve {
 				return host.formAndServe(cmd.Context(), run, opts, &flags)
 			}

@@ -76,6 +76,9 @@ wrong; 1 otherwise.`,
 			if err := host.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
+			if err := host.refuseExposedKeys(); err != nil {
+				return err
+			}
 
 			id, err := join.Init(cmd.Context(), opts)
 			if err != nil {
@@ -150,6 +153,9 @@ otherwise.`,
 			if err := host.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
+			if err := host.refuseExposedKeys(); err != nil {
+				return err
+			}
 
 			enter := func(ctx context.Context) (*identity.Identity, error) {
 				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
@@ -169,6 +175,27 @@ otherwise.`,
 	cmd.Flags().BoolVar(&witness, "witness", false, "join only if the token is for a witness")
 	flags.register(cmd)
 	return cmd
+}
+
+// refuseExposedKeys fails if the clients of the kernel's NFS server could read the keys of a new
+// node, with which they could act as the cluster's administrators.
+func (m *machine) refuseExposedKeys() error {
+	dir := m.o.dataDir()
+	if _, err := identity.Load(identity.Dir(dir)); err == nil {
+		return nil // the node has its keys already
+	}
+
+	owner := os.Geteuid()
+	if info, err := os.Stat(dir); err == nil {
+		owner, _, _ = ownerOf(info)
+	}
+	exports := knfsd.Exposing(dir, uint32(owner))
+	if len(exports) == 0 {
+		return nil
+	}
+	return fmt.Errorf("nothing was done: the kernel's NFS server exports %s from the file system that has %s, "+
+		"so its clients could read the cluster's keys. Stop that server first, or give the data directory a file "+
+		`system of its own (see "Protect the cluster's keys" in the manual)`, api.List(exports), dir)
 }
 
 // runningMember returns the identity of the node that runs on this machine, or nil if none does.
@@ -254,11 +281,6 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *ne
 	dirs = append(dirs, slices.Sorted(maps.Values(m.o.local().Disks))...)
 	dirs = append(dirs, slices.Compact(slices.Sorted(maps.Values(m.o.local().Fast)))...)
 	m.o.warnOfFindings(doctor.RunCopyOnWrite(cmd.Context(), dirs))
-	if exports := knfsd.Exposing(m.o.dataDir()); len(exports) > 0 {
-		m.o.warn([]string{fmt.Sprintf("the kernel's NFS server exports %s, so its clients can read and change this "+
-			"node's keys in %s. Once that server has stopped, run `holdfast cert rotate`, and then again with --finish",
-			strings.Join(exports, " and "), m.o.dataDir())})
-	}
 
 	started := false
 	if !flags.noStart && m.serviceInstalled(cmd.Context()) {

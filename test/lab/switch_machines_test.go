@@ -63,13 +63,14 @@ func newOldServer(t *testing.T, fs, prepare, exports string) *oldServer {
 	}
 
 	mkfs := map[string]string{"ext4": "mkfs.ext4 -qF -N 200000 -E nodiscard", "xfs": "mkfs.xfs -qK"}[fs]
+	// The node shares the disk with the exports, which init refuses once the server is running.
 	server.sh(mkfs + " /dev/sda; mount /dev/sda /srv; mkdir -m 777 /srv/files\n" + prepare + `
 cat >/run/exports <<END
 ` + exportfs + `END
 echo '` + exports + `' >/run/exports.old
 mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes; rpcbind; rpc.statd --no-notify
-` + startKnfsd + `
 holdfast init --no-start --name a --tick 200ms --peer ` + server.machine.Addr + `:7420
+` + startKnfsd + `
 $H serve >/run/log 2>&1 &
 holdfast config import /run/exports.old --own-server --address ` + clusterAddr + `/24 >/run/cluster.yaml || [ $? = 3 ]
 sed -i 's/^    adopt:.*/&\n    reserve: 64MiB/' /run/cluster.yaml

@@ -382,3 +382,18 @@ func TestSwitchPause(t *testing.T) {
 	same()
 	server.each(1, "test $(cat 100/* | wc -l) = 1000; ! grep . /tmp/errors")
 }
+
+// TestInitBesideKnfsd creates no keys in a file system that the kernel exports. Its clients can
+// leave the export by the handle of the file system's top directory.
+func TestInitBesideKnfsd(t *testing.T) {
+	server := newOldServer(t, "xfs", "", "/srv/files 10.94.0.0/24(rw,sync,no_subtree_check)")
+	init := server.binary + " init --no-start --name b --peer 127.0.0.1:7430 --data "
+
+	for _, dir := range []string{"/srv/files/inside", "/srv/outside"} {
+		out := server.sh(init + dir + " 2>&1 || echo refused; [ ! -e " + dir + "/identity ] || echo has keys")
+		if !strings.Contains(out, "exports /srv/files") || !strings.HasSuffix(out, "refused\n") {
+			t.Errorf("init in %s: want a refusal that names the export and leaves no keys, got: %s", dir, out)
+		}
+	}
+	server.sh(init + "/run/elsewhere")
+}
