@@ -437,7 +437,8 @@ func TestAdoptedFileLags(t *testing.T) {
 				inode := node.inodeIn(tx, ino)
 				switch kind {
 				case 0:
-					must(t)(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: ptr(uint64(off))}, false /* canWrite */))
+					resize := namespace.SetAttr{Size: ptr(uint64(off))}
+					must(t)(tx.Tree.SetAttr(nil, inode, resize, false /* canWrite */))
 					want = append(want, make([]byte, max(0, off-len(want)))...)[:off]
 				case 1:
 					must(t)(tx.Files.Deallocate(nil, inode, uint64(off), uint64(length)))

@@ -80,7 +80,8 @@ func TestLeaderLostAsTimingLengthens(t *testing.T) {
 		"back, but no lease":         {silence: 4 * time.Second, stopsBy: lease - time.Second/2},
 	} {
 		var holder failover.LeaseHolder
-		holder.HandleAnswer(0, failover.Answer{For: lease, Groups: []failover.Order{{Spec: config.NewGroup("x"), Epoch: 1}}})
+		groups := []failover.Order{{Spec: config.NewGroup("x"), Epoch: 1}}
+		holder.HandleAnswer(0, failover.Answer{For: lease, Groups: groups})
 		holder.Next(0)
 
 		node := New("b", 0)
