@@ -235,6 +235,7 @@ func (sp *space) collectGarbage() {
 		tolerated := math.MaxFloat32
 		if full {
 			tolerated = fullGarbage
+			sp.files.disk.CloseIdleFiles()
 		} else if sp.account.Idle() {
 			tolerated = idleGarbage
 		}

@@ -66,7 +66,8 @@ type fileCache struct {
 	forgetCount uint64
 	// closedEpoch is the latest changedIn of the files that were closed while they had a name.
 	closedEpoch uint64
-	err         error // errors from closing files
+	syncedEpoch uint64 // see noteSynced
+	err         error  // errors from closing files
 }
 
 func newFileCache(limit int, path func(fileKey) string) *fileCache {
@@ -130,6 +131,40 @@ func (c *fileCache) closeIdle() {
 	}
 }
 
+// closeSynced closes the idle files whose changes are durable.
+func (c *fileCache) closeSynced() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for f := c.idle.newer; f != &c.idle; {
+		next := f.newer
+		if f.changedIn <= c.syncedEpoch {
+			c.evictLocked(f)
+		}
+		f = next
+	}
+}
+
+// victimLocked returns the idle file to close for another one. It spares changed files as long as
+// they are few enough to be synced one by one.
+func (c *fileCache) victimLocked() *file {
+	f := c.idle.newer
+	for spared := 0; spared <= maxSeparateSyncs && f != &c.idle; spared++ {
+		if f.changedIn <= c.syncedEpoch {
+			return f
+		}
+		f = f.newer
+	}
+	return c.idle.newer
+}
+
+// noteSynced records that the changes up to an epoch are durable.
+func (c *fileCache) noteSynced(epoch uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.syncedEpoch = epoch
+}
+
 // add caches an opened file. It returns nil if another goroutine cached it first, or if the file
 // may have been removed since forgetCount was read.
 func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
@@ -143,7 +178,7 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 	f := &file{fd: fd, key: key, users: 1}
 	c.files[key] = f
 	for len(c.files) > c.maxOpen && c.hasIdleLocked() {
-		c.evictLocked(c.idle.newer)
+		c.evictLocked(c.victimLocked())
 	}
 	return f
 }

@@ -189,3 +189,25 @@ func TestErrorOfOtherProgramIsIgnored(t *testing.T) {
 		t.Errorf("the next sync: got %v, want success", err)
 	}
 }
+
+// TestFewChangedFilesStayOpen covers a quiet volume, and one whose clients read many files. Closing
+// its changed file would make the next sync wait for all programs, and fail for their errors.
+func TestFewChangedFilesStayOpen(t *testing.T) {
+	d, err := Open(t.TempDir(), Options{OpenFiles: 4})
+	check(t, err)
+	defer d.Close()
+	for id := range uint64(20) {
+		check(t, d.WriteObject(id+1, 0, smallFile))
+	}
+	check(t, d.SyncObjects(t.Context()))
+
+	check(t, d.WriteObject(1, 0, smallFile))
+	_, err = d.Collect(t.Context(), 0 /* fraction */)
+	check(t, err)
+	for id := range uint64(19) {
+		check(t, d.ReadObject(id+2, 0, make([]byte, 1)))
+	}
+	if !d.files.keptOpenSince(d.syncedEpoch + 1) {
+		t.Error("the changed file was closed before its sync")
+	}
+}

@@ -125,6 +125,11 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 	_ = usage.changes.Until(ctx, mayCommit) // it fails only if ctx has ended
 }
 
+// CloseIdleFiles frees the space that XFS allocates beyond the end of a growing file, and keeps
+// while it is open. Collect does that only for synced files, because closing any other makes the
+// next sync one of the whole file system.
+func (d *Disk) CloseIdleFiles() { d.files.closeIdle() }
+
 // Collect does one step toward freeing the space of deleted and overwritten metadata, if that
 // garbage may exceed the given fraction of the size of all tables. Pebble alone frees garbage only
 // under further writes. Collect reports whether it did a step. With Options.OnFull, one goroutine
@@ -135,8 +140,7 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
 	wantsSpace := fraction < 1
 	if wantsSpace {
-		// XFS allocates beyond the end of a growing file, and keeps that space while it is open.
-		d.files.closeIdle()
+		d.files.closeSynced() // see CloseIdleFiles
 	}
 
 	// A busy store rewrites no more than one step each second.

@@ -60,6 +60,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	}
 
 	o.syncedEpoch = epoch
+	o.files.noteSynced(epoch)
 	return nil
 }
 
