@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"path"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/admin/drill"
 	"holdfast/internal/base/abridge"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
@@ -53,6 +56,8 @@ type formerRules struct {
 	// fromPort applies at the client's port. proved applies with Kerberos, which makes any port
 	// count as privileged.
 	fromPort, proved []exportfs.Rule
+	// drillExports has the IDs of the temporary exports of drills.
+	drillExports []uint32
 }
 
 // addPaths adds the paths of the exports to a map by their IDs.
@@ -93,12 +98,20 @@ func (u *exportUses) note(req *request, succeeded bool) {
 // rememberRules keeps the rules of the connected clients, before the exports change.
 func (s *Server) rememberRules() {
 	table := s.access.exports
+	var drillExports []uint32
+	for _, export := range table.Exports() {
+		if strings.HasPrefix(path.Base(export.Path), drill.FilePrefix) {
+			drillExports = append(drillExports, exportfs.ID(export.Path))
+		}
+	}
+
 	for _, conn := range s.clientConns() {
 		conn.exportUses.remember(formerRules{
-			changed:  time.Now(),
-			exports:  table.Exports(),
-			fromPort: table.RulesFrom(conn.RemoteAddr()),
-			proved:   table.Rules(conn.RemoteAddr().Addr()),
+			changed:      time.Now(),
+			exports:      table.Exports(),
+			fromPort:     table.RulesFrom(conn.RemoteAddr()),
+			proved:       table.Rules(conn.RemoteAddr().Addr()),
+			drillExports: drillExports,
 		})
 	}
 }
@@ -206,6 +219,9 @@ func (s *Server) lossesOf(
 	if guessed {
 		latest := conn.exportUses.latest.Load()
 		for _, rule := range former.proved {
+			if slices.Contains(former.drillExports, rule.Export) {
+				continue // only the drill has used it
+			}
 			uses = append(uses, exportUse{export: rule.Export, flavor: latest.flavor, transport: latest.transport})
 		}
 	}

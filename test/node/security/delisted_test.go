@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/drill"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
@@ -101,9 +102,20 @@ func TestLostAccessNamesClients(t *testing.T) {
 func TestLostAccessNamesIdleClient(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := nodetest.NewWithVolume(t, nodetest.Options{})
+		scratch := c.Spec().Exports[0]
+		scratch.Path = "/" + drill.FilePrefix + "1"
+		_, err := c.Leader().API().AddExport(c.Context(), "v", scratch)
+		c.Must(err)
 		c.Mount("4.1", "/data")
 		c.Transfer(c.Other(c.Leader()))
 		time.Sleep(90 * time.Second) // the client renews its lease
+
+		if got := warningsOf(c, func(ctx context.Context) error {
+			_, err := c.Leader().API().DestroyExport(ctx, "v", scratch.Path)
+			return err
+		}); strings.Contains(got, "clients") {
+			t.Errorf("removing the temporary export of a drill warns %q, want no client", got)
+		}
 
 		got := warningsOf(c, func(ctx context.Context) error {
 			_, err := c.Leader().API().DeleteExport(ctx, "v", "/data")
