@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
@@ -251,6 +252,9 @@ func (c *copies) recheckRest(ctx context.Context) (stage, error) {
 	if err != nil || !returned {
 		return run.record.Stage, err
 	}
+	if err := c.checkStopTarget(); err != nil {
+		return stageNone, err
+	}
 	return stageHeld, run.holdAfterRestart(ctx)
 }
 
@@ -263,6 +267,9 @@ func (c *copies) oldServerHasReturned(ctx context.Context) (bool, error) {
 	}
 
 	for _, volume := range run.record.Volumes {
+		if !c.isParked(volume.Spec.Name) {
+			continue
+		}
 		obstacle, err := console.Ask(ctx, run.env.Console, func(ctx context.Context) (string, error) {
 			return c.addressObstacle(ctx, &volume)
 		})
@@ -271,6 +278,31 @@ func (c *copies) oldServerHasReturned(ctx context.Context) (bool, error) {
 		}
 	}
 	return false, nil
+}
+
+// checkStopTarget refuses to stop another machine with a command that names an address which a
+// volume has taken over. The command could reach that volume's leader instead.
+func (c *copies) checkStopTarget() error {
+	record := c.run.record
+	if record.usesGate() {
+		return nil // the old server is this machine
+	}
+
+	for _, volume := range record.Volumes {
+		addr := volume.Spec.MountAddr().Addr()
+		if !c.isParked(volume.Spec.Name) && namesAddress(record.Stop, addr) {
+			return fmt.Errorf("the old server seems to be back, but the command that stops it names %s, which "+
+				"volume %s has by now. Stop that server yourself, and run this command again", addr, volume.Spec.Name)
+		}
+	}
+	return nil
+}
+
+// namesAddress reports whether addr is one of the words of a shell command, or a part of one such
+// as root@10.0.0.1.
+func namesAddress(command string, addr netip.Addr) bool {
+	separates := func(r rune) bool { return r != '.' && (r != ':' || addr.Is4()) && !unicode.Is(unicode.Hex_Digit, r) }
+	return slices.Contains(strings.FieldsFunc(command, separates), addr.String())
 }
 
 // trustsVerification reports whether a copy counts as complete without another pass.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -367,6 +368,18 @@ func TestStoppedServerIsNotStoppedAgain(t *testing.T) {
 	s.options.Force = true
 	if end := s.run(halfway, doSwitch, nil); end.err != nil || slices.Contains(end.effects, "stop") {
 		t.Errorf("got the effects %q and the error %v, want a switch without a second stop", end.effects, end.err)
+	}
+}
+
+func TestNamesAddress(t *testing.T) {
+	for command, want := range map[string]bool{
+		"ssh root@10.0.0.5 poweroff":       true,
+		"curl http://10.0.0.5:8080/stop":   true,
+		"ssh 10.0.0.50 systemctl stop nfs": false,
+	} {
+		if got := namesAddress(command, netip.MustParseAddr("10.0.0.5")); got != want {
+			t.Errorf("%q: got %t, want %t", command, got, want)
+		}
 	}
 }
 
