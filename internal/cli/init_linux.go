@@ -194,8 +194,8 @@ func (m *machine) refuseExposedKeys() error {
 		return nil
 	}
 	return fmt.Errorf("nothing was done: the kernel's NFS server exports %s from the file system that has %s, "+
-		"so its clients could read the cluster's keys. Stop that server first, or give the data directory a file "+
-		`system of its own (see "Protect the cluster's keys" in the manual)`, api.List(exports), dir)
+		"so its clients could read the cluster's keys. Give the data directory a file system of its own, or "+
+		`turn that server off permanently (see "Protect the cluster's keys" in the manual)`, api.List(exports), dir)
 }
 
 // runningMember returns the identity of the node that runs on this machine, or nil if none does.
