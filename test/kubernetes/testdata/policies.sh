@@ -57,6 +57,7 @@ held_back_or_replaced() { held_back "$1" || replaced "$@"; }
 # The policy must still follow the budget after a reinstallation, and after it was turned off.
 helm uninstall holdfast -n holdfast
 server delete pods --all
+kubectl -n default delete pods --all # some may have been made before the policy took effect
 install --set 'admissionPolicy.exemptNamespaces={kube-system,monitoring}'
 ready 0 False
 ready 1 True
@@ -68,6 +69,13 @@ install --reuse-values --set server.upgradeWhileDegraded=false
 await healthy 3
 ready 0 False
 await healthy 2
+
+# The API server takes a moment to notice that the policy has changed.
+refuses_deletion() {
+	server delete pod holdfast-2 --dry-run=server --as system:serviceaccount:kube-system:statefulset-controller 2>&1 |
+		grep 'another server pod is not ready'
+}
+await refuses_deletion
 
 first=$(uid 0) second=$(uid 1) third=$(uid 2)
 server rollout restart statefulset holdfast

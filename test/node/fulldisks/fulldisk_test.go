@@ -458,7 +458,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		for _, i := range random.Perm(len(jobs)) {
 			round(jobs[i])
 			if t.Failed() {
-				t.Fatalf("the failures above happened during job %d", i)
+				t.Fatalf("the failures above happened during job %d\n%s", i, describeSpace(c))
 			}
 
 			request := api.SnapshotRequest{Path: "/data", Name: fmt.Sprint("s", random.Uint32())}
@@ -532,6 +532,19 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for i, g := range gluttons[:3] {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
+}
+
+// describeSpace says what an administrator would see of volume v's space.
+func describeSpace(c *nodetest.Cluster) string {
+	admin := c.Leader().API()
+	status, statusErr := admin.Status(c.Context(), false /* local */)
+	snapshots, listErr := admin.Snapshots(c.Context(), "v", api.SnapshotOptions{})
+	if err := errors.Join(statusErr, listErr); err != nil {
+		return err.Error()
+	}
+	volume := status.Volume("v")
+	return fmt.Sprintf("alerts: %+v\nspace: %+v\nmirrors: %+v\nsnapshots: %+v",
+		status.Alerts, volume.Space, volume.Mirrors, snapshots)
 }
 
 // dropPreallocation has XFS free the blocks that it has allocated beyond the ends of growing files.
