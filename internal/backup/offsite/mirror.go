@@ -79,7 +79,7 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 			"run `holdfast mirror demote %s %s`; "+
 			"to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`",
 			m.Spec().Name, m.spec.Export)
-	case time.Until(m.nextTransferAt) > 0 && !m.holdsUpWrites(own):
+	case time.Until(m.nextTransferAt) > 0 && !m.holdsUpWrites(own...):
 		return time.Until(m.nextTransferAt), nil
 	}
 
@@ -87,10 +87,10 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 	return 0, err
 }
 
-// holdsUpWrites reports whether overwrites are waiting for space that the mirror's snapshots hold.
-// Only a transfer can free it: without a snapshot that both sides have, the mirror could continue
-// only once the other side had been emptied.
-func (m *mirrorJob) holdsUpWrites(own []dataset.Snapshot) bool {
+// holdsUpWrites reports whether overwrites are waiting for space that one of the mirror's
+// snapshots holds. Only a transfer can free the one that both sides have: without it, the mirror
+// could continue only once the other side had been emptied.
+func (m *mirrorJob) holdsUpWrites(own ...dataset.Snapshot) bool {
 	_, writesWait := m.Headroom()
 	holdsMuch := func(snapshot dataset.Snapshot) bool { return snapshot.UniqueBytes >= worthYielding }
 	return writesWait && slices.ContainsFunc(own, holdsMuch)
@@ -142,6 +142,13 @@ func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
 	}
 	if err == nil {
 		return nil
+	}
+
+	// The other side has just refused the snapshot, so it does not have it. Giving it up only costs
+	// what was sent of it.
+	if errors.Is(err, errFull) && m.holdsUpWrites(*interrupted) {
+		isUnsent := func(snapshot *dataset.Snapshot) bool { return snapshot.ID == interrupted.ID }
+		return errors.Join(err, m.dropSnapshots(ctx, m.spec.Export, isUnsent))
 	}
 
 	// A new snapshot may succeed where the old one has failed.

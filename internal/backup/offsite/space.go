@@ -41,6 +41,7 @@ type spaceSituation struct {
 // waits for its repository holds a snapshot for longest.
 func (js *Jobs) yieldSpace() {
 	var checked spaceSituation
+	var mirrorsWokenAt time.Time
 	for js.ctx.Err() == nil {
 		reconfigured := js.reconciliations.Next()
 		began := time.Now()
@@ -54,8 +55,9 @@ func (js *Jobs) yieldSpace() {
 			checked = now
 		}
 
-		if now.writesWait {
+		if now.writesWait && time.Since(mirrorsWokenAt) >= maxSpacePause {
 			js.wakeMirrors()
+			mirrorsWokenAt = time.Now()
 		}
 
 		pause := maxSpacePause
@@ -66,17 +68,13 @@ func (js *Jobs) yieldSpace() {
 	}
 }
 
-// wakeMirrors lets the mirrors that work consider an early transfer; see mirrorJob.holdsUpWrites.
+// wakeMirrors lets the mirrors free the space of their snapshots; see mirrorJob.holdsUpWrites.
 func (js *Jobs) wakeMirrors() {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
 	for _, mirror := range js.mirrors {
-		var failing bool
-		mirror.withLock(func() { failing = mirror.err != nil })
-		if !failing {
-			mirror.wakeUp()
-		}
+		mirror.wakeUp()
 	}
 }
 

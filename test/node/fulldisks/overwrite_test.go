@@ -155,13 +155,46 @@ func TestMirrorMakesRoom(t *testing.T) {
 		c.MustMirror(api.MirrorSync)
 
 		data := bytes.Repeat([]byte{2}, size)
-		select {
-		case err := <-overwriteAside(c, client, "table", data):
-			c.Must(err)
-		case <-time.After(10 * time.Minute):
-			t.Fatal("the overwrite waits for the mirror's next regular transfer")
-		}
+		c.Must(<-overwriteAside(c, client, "table", data))
 		c.MustRead(client, "table", data)
+	})
+}
+
+// TestMirrorGivesUpUnsentSnapshot has overwrites wait for a snapshot for which the other side has
+// no room. The mirror needs only the one that both sides have.
+func TestMirrorGivesUpUnsentSnapshot(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const size = 40 << 20
+		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Tmpfs: "size=200m"})
+		other := nodetest.NewSite(t, nodetest.OneDataNode, c)
+		other.SetOffsite(nil, []config.Mirror{{Export: "/data", Accept: "main"}})
+		other.MustMirror(api.MirrorDemote)
+		other.ChangeVolume(func(v *config.VolumeSpec) { v.Size = size / 4 })
+
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "sent", []byte("small"))
+		c.PutSecret("main.pem", other.MirrorCertificate("main"))
+		c.SetOffsite(nil, []config.Mirror{{
+			Export:          "/data",
+			To:              []string{other.Nodes[0].Peer},
+			CertificateFile: "main.pem",
+			Every:           config.Duration(24 * time.Hour),
+		}})
+		c.MustMirror(api.MirrorSync)
+
+		c.MustWrite(client, "table", bytes.Repeat([]byte{1}, size))
+		_, err := c.Mirror(api.MirrorSync)
+		nodetest.WantRefusal(t, "a transfer that is too large", err, "no room")
+		c.MustWrite(client, "junk", make([]byte, size))
+		fill(c, 0 /* off */, 1<<20, 1)
+
+		data := bytes.Repeat([]byte{2}, size)
+		c.Must(<-overwriteAside(c, client, "table", data))
+		c.MustRead(client, "table", data)
+
+		other.ChangeVolume(func(v *config.VolumeSpec) { v.Size = 0 })
+		c.MustMirror(api.MirrorSync)
+		other.MustRead(other.Mount("3", "/data"), "table", data)
 	})
 }
 
