@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -411,8 +412,25 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	relieved := 0
 	relieve := func() {
 		status, err := admin.Status(c.Context(), false /* local */)
-		if err == nil && slices.ContainsFunc(status.Alerts, saysWritesWait) && len(snapshots) > 0 {
+		waiting := slices.IndexFunc(status.Alerts, saysWritesWait)
+		if err != nil || waiting < 0 {
+			return
+		}
+		if len(snapshots) > 0 {
 			deleteOldest()
+			relieved++
+			return
+		}
+
+		// The second volume's overwrites can wait for its own snapshots.
+		advice := deletionOnSecond.FindStringSubmatch(status.Alerts[waiting].Remedy)
+		if advice != nil {
+			named := api.DeleteSnapshotOptions{Path: "/data", Name: advice[1], Older: true}
+			_, err := admin.DeleteSnapshots(c.Context(), "w", named)
+			if apiserver.StatusOf(err) == http.StatusNotFound {
+				return // the status does not show the last deletion yet
+			}
+			c.Must(err)
 			relieved++
 		}
 	}
@@ -533,6 +551,9 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
 }
+
+// deletionOnSecond matches the advice to delete a snapshot of volume w.
+var deletionOnSecond = regexp.MustCompile(`holdfast snapshot delete w /data (s\d+)`)
 
 // describeSpace says what an administrator would see of volume v's space.
 func describeSpace(c *nodetest.Cluster) string {
