@@ -23,7 +23,7 @@ type Action string
 const (
 	// ActionRun runs Step.Command.
 	ActionRun Action = "run"
-	// ActionStart starts the nodes' machines and services.
+	// ActionStart starts the nodes' machines and services, or those of all nodes if none is named.
 	ActionStart Action = "start"
 	// ActionStop stops the nodes' services.
 	ActionStop Action = "stop"

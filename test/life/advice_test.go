@@ -171,6 +171,10 @@ func (a *advisor) take(next *api.Step) {
 		}
 	}
 
+	if next.Action == api.ActionStart && len(next.Nodes) == 0 {
+		machines = slices.DeleteFunc(slices.Clone(a.machines), func(m *machine) bool { return m.lost || m.leaving })
+	}
+
 	switch next.Action {
 	case api.ActionRun:
 		a.runCommand(next.Command, machines)

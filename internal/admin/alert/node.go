@@ -56,7 +56,9 @@ func clusterUnknown(status *view, found func(finding)) {
 			Text: "node " + status.Node + " has not been contacted by the cluster yet",
 			Remedy: join(
 				wait("If this persists"),
-				checkNetwork(", check that the other nodes can reach its `peer_address`", status.Node).
+				// This node does not know their names yet.
+				ask(api.ActionStart, ", start any other node that is down").when(api.IfPersists),
+				checkNetwork(", and check that the others can reach its `peer_address`", status.Node).
 					when(api.IfPersists),
 			),
 		})
@@ -128,13 +130,17 @@ func nodeIsolated(status *view, found func(finding)) {
 		alert.Remedy = wait("Wait for the fencing to complete")
 	case !slices.ContainsFunc(status.nodesIn(api.NodeSilent), status.mayBeDown):
 		// The other nodes are still connected, so there is none to start.
-	case len(down) > 0 && !status.Quorum.Pair:
+	case !status.Quorum.Pair:
 		// A pair is left out because it has alerts of its own.
 		alert.Remedy = join(
 			checkNetwork("Check its network", status.Node),
 			query(" and query another node", others...),
 			start(", or start the other nodes if none responds", others...).when(api.IfPersists),
 		)
+		if len(down) == 0 {
+			break
+		}
+
 		alert.Detail = "This node cannot serve " + api.List(down) + " alone"
 		if status.othersGone() {
 			alert.Detail += ". If the other nodes are permanently lost, run `holdfast recover`"

@@ -1,6 +1,7 @@
 package alert
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -132,6 +133,25 @@ func TestStoppedProcessIsNotBehind(t *testing.T) {
 		s.Quorum.Voters[2].Behind = time.Minute
 		if got := texts(s, "node-behind"); len(got) != want {
 			t.Errorf("the leader sees the node as %s: got the alerts %q, want %d", heard, got, want)
+		}
+	}
+}
+
+// TestLoneNewNodeAdvisesStart covers a node that has just joined when all others lose their power.
+func TestLoneNewNodeAdvisesStart(t *testing.T) {
+	withoutCopy := healthy()
+	withoutCopy.Volumes = nil
+	withoutCopy.ClusterLeader = ""
+	withoutCopy.Quorum.Leaderless = time.Hour
+	silence(withoutCopy, "b", "c", "w")
+
+	for name, status := range map[string]*api.Status{"without a copy": withoutCopy, "not contacted": {Node: "a"}} {
+		alerts := evaluate(status).alerts
+		advisesStart := slices.ContainsFunc(alerts, func(alert api.Alert) bool {
+			return slices.ContainsFunc(alert.Steps, func(step api.Step) bool { return step.Action == api.ActionStart })
+		})
+		if !advisesStart {
+			t.Errorf("%s: got %+v, want the advice to start the other nodes", name, alerts)
 		}
 	}
 }

@@ -91,7 +91,8 @@ func checkQuotedCommands(t *testing.T, alert *api.Alert) {
 func checkStepNodes(t *testing.T, s *api.Status, code string, step api.Step) {
 	t.Helper()
 	needNoNodes := []api.Action{api.ActionRun, api.ActionWait, api.ActionQuery, api.ActionOther}
-	if len(step.Nodes) == 0 && !slices.Contains(needNoNodes, step.Action) {
+	knowsNoNodes := len(s.Nodes) == 0
+	if len(step.Nodes) == 0 && !knowsNoNodes && !slices.Contains(needNoNodes, step.Action) {
 		t.Errorf("%s: the step %+v names no node", code, step)
 	}
 

@@ -52,9 +52,9 @@ var rules = []Rule{
 	{
 		Code: "not-contacted", Severity: api.SeverityCutOff, find: clusterUnknown, Local: true,
 		Message: "node X has not been contacted by the cluster yet",
-		Meaning: "the node has just joined, or the other nodes cannot reach its advertised address, " +
-			"so it has no information about volumes yet",
-		Action: "retry shortly. If this persists, check its `peer_address` and the network between the nodes",
+		Meaning: "the node has just joined, and the other nodes are down or have not reached its advertised " +
+			"address, so it has no information about volumes yet",
+		Action: "retry shortly. If this persists, start the other nodes, and check its `peer_address` and the network",
 	},
 	{
 		Code: "clock-wrong", Severity: api.SeverityCutOff, find: clockWrong, Local: true,
