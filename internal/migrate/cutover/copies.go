@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
@@ -240,20 +239,23 @@ func (c *copies) recheckRest(ctx context.Context) (stage, error) {
 		age := time.Since(time.Unix(0, volume.State.Stopped))
 		if c.isParked(name) && !c.trustsVerification() {
 			return stageNone, fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
-				"To continue, add --force, which also stops that server if it is back. If clients have written to "+
+				"To continue, make sure that it has stopped, and add --force. If clients have written to "+
 				"it, the volume lacks those writes: copy them through a mount afterward, "+
 				"or try `holdfast switch undo` first", name, age.Round(time.Second))
 		}
 	}
 
-	// The stop is not repeated without need, because its command may reach the old server by an
-	// address that is now a volume's.
 	returned, err := c.oldServerHasReturned(ctx)
 	if err != nil || !returned {
 		return run.record.Stage, err
 	}
-	if err := c.checkStopTarget(); err != nil {
-		return stageNone, err
+
+	// On another machine, the stop command may reach the old server by an address or a name that now
+	// leads to a volume's leader.
+	if !run.record.usesGate() {
+		return stageNone, errors.New("a volume cannot get its address, so the old server seems to be back. " +
+			"The command that stops it could reach a Holdfast node by now, so stop that server yourself, " +
+			"and run this command again")
 	}
 	return stageHeld, run.holdAfterRestart(ctx)
 }
@@ -278,31 +280,6 @@ func (c *copies) oldServerHasReturned(ctx context.Context) (bool, error) {
 		}
 	}
 	return false, nil
-}
-
-// checkStopTarget refuses to stop another machine with a command that names an address which a
-// volume has taken over. The command could reach that volume's leader instead.
-func (c *copies) checkStopTarget() error {
-	record := c.run.record
-	if record.usesGate() {
-		return nil // the old server is this machine
-	}
-
-	for _, volume := range record.Volumes {
-		addr := volume.Spec.MountAddr().Addr()
-		if !c.isParked(volume.Spec.Name) && namesAddress(record.Stop, addr) {
-			return fmt.Errorf("the old server seems to be back, but the command that stops it names %s, which "+
-				"volume %s has by now. Stop that server yourself, and run this command again", addr, volume.Spec.Name)
-		}
-	}
-	return nil
-}
-
-// namesAddress reports whether addr is one of the words of a shell command, or a part of one such
-// as root@10.0.0.1.
-func namesAddress(command string, addr netip.Addr) bool {
-	separates := func(r rune) bool { return r != '.' && (r != ':' || addr.Is4()) && !unicode.Is(unicode.Hex_Digit, r) }
-	return slices.Contains(strings.FieldsFunc(command, separates), addr.String())
 }
 
 // trustsVerification reports whether a copy counts as complete without another pass.

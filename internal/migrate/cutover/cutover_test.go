@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -338,7 +337,6 @@ func TestOldServerReturnsHalfway(t *testing.T) {
 	}{
 		{copyOfKernel, true, behindGate},
 		{copyOfKernel, false, behindGate},
-		{copyByCommands, true, "journal=stopped, stop, " + handOver + "journal=served"},
 	} {
 		tt.setup.volumes = 2
 		s, before := tt.setup.start(t)
@@ -371,15 +369,27 @@ func TestStoppedServerIsNotStoppedAgain(t *testing.T) {
 	}
 }
 
-func TestNamesAddress(t *testing.T) {
-	for command, want := range map[string]bool{
-		"ssh root@10.0.0.5 poweroff":       true,
-		"curl http://10.0.0.5:8080/stop":   true,
-		"ssh 10.0.0.50 systemctl stop nfs": false,
-	} {
-		if got := namesAddress(command, netip.MustParseAddr("10.0.0.5")); got != want {
-			t.Errorf("%q: got %t, want %t", command, got, want)
-		}
+// A server that has returned on another machine is left to the administrator for the same reason.
+func TestRemoteServerReturnsHalfway(t *testing.T) {
+	kind := copyByCommands
+	kind.volumes = 2
+	s, before := kind.start(t)
+	rebooted := s.run(state{world: before}, doSwitch, interruptAt("after give address")).state
+	rebooted.oldRuns = true
+	rebooted.oldHasAddress = true
+
+	s.oldServerIsBack = true
+	s.options.Force = true
+	refused := s.run(rebooted, doSwitch, nil)
+	if refused.err == nil || len(refused.effects) > 0 {
+		t.Fatalf("got the effects %q and the error %v, want only a refusal", refused.effects, refused.err)
+	}
+
+	stopped := refused.state
+	stopped.oldRuns = false
+	stopped.oldHasAddress = false
+	if end := s.run(stopped, doSwitch, nil); end.err != nil {
+		t.Errorf("once the server has been stopped: got %v, want a complete switch", end.err)
 	}
 }
 

@@ -1,7 +1,6 @@
 package capacity
 
 import (
-	"cmp"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -519,7 +518,12 @@ func (t *tenant) takenFromReserve(load *Load, lacking uint64) uint64 {
 	}
 
 	held := load.held()
-	taken := min(held-min(held, cmp.Or(t.heldAtReserve, held)), lacking)
+	if t.heldAtReserve == 0 || t.heldAtReserve > held {
+		t.heldAtReserve = held
+	}
+
+	// Growth that the reserve does not lack came out of the space above it.
+	taken := min(held-t.heldAtReserve, lacking)
 	t.heldAtReserve = held - taken
 	return taken
 }

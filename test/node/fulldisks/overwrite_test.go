@@ -408,7 +408,7 @@ func TestStalledRebuildResumes(t *testing.T) {
 		})
 		c.Must(os.WriteFile(node.Dir+"/other", make([]byte, 140<<20), 0o600))
 		awaitOnly(c, "no-space", "volume-full")
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // of virtual time, so that the shortage is no passing one
 
 		c.Must(client.Remove(c.Context(), client.Root(), "junk"))
 		c.AwaitStatus(c.Leader(), func(s *api.Status) bool { return s.Volumes[0].Safety == api.SafetyFull })
