@@ -3,6 +3,7 @@
 package fulldisks
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -78,10 +79,24 @@ func testCrashOnFullDisk(t *testing.T, options nodetest.Options) {
 	client = c.Mount("3", "/data")
 	expectWritten := func() {
 		t.Helper()
+		// A write takes several requests. Those that were only logged take effect too, and are the
+		// ones that are served from the log.
+		served := 0
 		for i := range files {
-			if acknowledged[i] {
-				c.MustRead(client, fmt.Sprint(i), noise)
+			file, err := client.Open(c.Context(), client.Root(), fmt.Sprint(i), nfsclient.OpenOptions{Read: true})
+			c.Must(err)
+			got := make([]byte, len(noise)+1)
+			n, _, err := file.Read(c.Context(), got, 0)
+			c.Must(err)
+
+			incomplete := acknowledged[i] && n != len(noise)
+			if incomplete || !bytes.HasPrefix(noise, got[:n]) {
+				t.Errorf("file %d (acknowledged: %t) has %d bytes that are not what was written", i, acknowledged[i], n)
 			}
+			served += n
+		}
+		if served == 0 {
+			t.Error("no write has reached the log, want some")
 		}
 	}
 	c.MustRead(mountIdle(), "idle", noise)
