@@ -250,8 +250,8 @@ func (c *copies) recheckRest(ctx context.Context) (stage, error) {
 		return run.record.Stage, err
 	}
 
-	// On another machine, the stop command may reach the old server by an address or a name that now
-	// leads to a volume's leader.
+	// On another machine, the stop command may reach the old server by an address or a name that
+	// now leads to a volume's leader.
 	if !run.record.usesGate() {
 		return stageNone, errors.New("a volume cannot get its address, so the old server seems to be back. " +
 			"The command that stops it could reach a Holdfast node by now, so stop that server yourself, " +
