@@ -31,6 +31,8 @@ type Fault struct {
 	Corrupt bool `json:"corrupt,omitempty"`
 	// Rebuilt is the time of the last automatic rebuild, if it is too recent to allow another.
 	Rebuilt time.Time `json:"rebuilt,omitzero"`
+	// Disk is the state of the disk, for FaultDiskFailed.
+	Disk DiskState `json:"disk,omitempty"`
 	// Moving is set with Corrupt while copies are moving, which rules out an automatic rebuild.
 	Moving bool `json:"moving,omitempty"`
 	// Audit is set for FaultAuditLoss.
@@ -72,7 +74,8 @@ const (
 	// FaultDiskFull means that writes to the directory in Detail are waiting for space. Setting
 	// names the disk, unless it is the data directory.
 	FaultDiskFull FaultKind = "disk-full"
-	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
+	// FaultDiskHangs means that a disk write has been outstanding for the duration in For. Detail
+	// is the disk's directory, if it is known.
 	FaultDiskHangs FaultKind = "disk-hangs"
 	// FaultDiskFailed means that the named disk in Setting has failed or is missing. Detail is the
 	// reason.

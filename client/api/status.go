@@ -277,7 +277,9 @@ type DiskStatus struct {
 	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
 	// Encrypted is yes, no or unknown, or declared if only the node's configuration says so.
 	Encrypted string `json:"encrypted,omitempty"`
-	// Failed is set if the disk is out of use until it is added again or replaced.
+	// State is empty if the node's release is older than 1.2.
+	State DiskState `json:"state,omitempty"`
+	// Failed is set if the node does not use the disk, whatever the reason.
 	Failed bool `json:"failed,omitempty"`
 	// Fast is the disk's fast part, if one is configured.
 	Fast *FastStatus `json:"fast,omitempty"`
@@ -287,6 +289,25 @@ type DiskStatus struct {
 	// Forecast is omitted until there is about a week of history.
 	Forecast *Forecast `json:"forecast,omitzero"`
 }
+
+// DiskState is what a node finds in the directory of a disk.
+type DiskState string
+
+const (
+	// DiskAbsent means that the disk is not mounted. The node uses it as soon as it is.
+	DiskAbsent DiskState = "absent"
+	// DiskForeign means that something else is mounted there, which the node leaves alone.
+	DiskForeign DiskState = "foreign"
+	// DiskWorking means that the node uses the disk.
+	DiskWorking DiskState = "working"
+	// DiskFull means that the node uses the disk, but it has almost no space.
+	DiskFull DiskState = "full"
+	// DiskHung means that the disk has not responded for several seconds.
+	DiskHung DiskState = "hung"
+	// DiskFailed means that the disk returns errors. If it has lost a write, it stays out of use
+	// until it is added again or replaced.
+	DiskFailed DiskState = "failed"
+)
 
 // DiskMove describes the move of a copy, or of its log and metadata, to another directory of its
 // node.
@@ -321,8 +342,9 @@ type FastStatus struct {
 	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
 	// Encrypted has the same values as for a disk.
 	Encrypted string `json:"encrypted,omitempty"`
-	// Failed is set if the directory is out of use until it is added again or replaced.
-	Failed bool `json:"failed,omitempty"`
+	// State and Failed are as for a disk.
+	State  DiskState `json:"state,omitempty"`
+	Failed bool      `json:"failed,omitempty"`
 	// Forecast is omitted until there is about a week of history.
 	Forecast *Forecast `json:"forecast,omitzero"`
 }

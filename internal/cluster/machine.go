@@ -10,10 +10,10 @@ import (
 	"io"
 	"io/fs"
 	"path"
-	"sync"
 	"sync/atomic"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 )
@@ -28,7 +28,7 @@ type Machine struct {
 
 	current atomic.Pointer[indexedState]
 
-	mu         sync.Mutex // guards the file
+	mu         wait.Mutex // guards the file
 	savedIndex uint64
 }
 
@@ -124,19 +124,20 @@ func (m *Machine) AdvanceTo(index uint64) error {
 
 // Checkpoint implements durable.StateMachine.
 func (m *Machine) Checkpoint(context.Context) (uint64, error) {
+	// The state is read under the lock, or a slow caller could replace a newer one in the file.
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
 	current := m.current.Load()
-	if err := m.save(current.state, current.index); err != nil {
+	if err := m.saveLocked(current.state, current.index); err != nil {
 		return 0, err
 	}
 	return current.index, nil
 }
 
-// save writes a state to the file. index is that of the last log entry applied to the state. If the
-// file was last saved at the same index, nothing is written.
-func (m *Machine) save(state *State, index uint64) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
+// saveLocked writes a state to the file. index is that of the last log entry applied to the state.
+// If the file was last saved at the same index, nothing is written.
+func (m *Machine) saveLocked(state *State, index uint64) error {
 	if index == m.savedIndex {
 		return nil
 	}
@@ -245,11 +246,22 @@ func (m *Machine) Install(r io.Reader) error {
 		return err
 	}
 
-	if err := m.save(state, index); err != nil {
+	if err := m.replace(state, index); err != nil {
+		return err
+	}
+	m.onChange(state)
+	return nil
+}
+
+// replace saves a state and makes it the current one, with no checkpoint in between.
+func (m *Machine) replace(state *State, index uint64) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if err := m.saveLocked(state, index); err != nil {
 		return err
 	}
 	m.current.Store(&indexedState{state: state, index: index})
-	m.onChange(state)
 	return nil
 }
 

@@ -66,7 +66,7 @@ func (n *Node) routes() []apiserver.Route {
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) {
-			return n.replicas.lastCopies(), nil
+			return n.replicas.LastCopies(), nil
 		}),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),

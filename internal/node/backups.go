@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/disk"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
@@ -68,14 +69,13 @@ func (b *backupStorage) ReadKept(
 
 // findKept returns the directory of a kept copy, or "".
 func (b *backupStorage) findKept(kept string) string {
-	for _, candidate := range b.node.disks.all() {
-		disk, err := b.node.disks.dir(candidate.name)
-		if err != nil {
+	for _, candidate := range b.node.disks.ForVolumes() {
+		if candidate.Err() != nil {
 			continue
 		}
 		for _, file := range []string{volumeserver.MetaFile, fastpart.Pointer} {
-			if _, err := os.Stat(disk.Join(datadir.Kept, kept, file)); err == nil {
-				return disk.Join(datadir.Kept, kept)
+			if _, err := os.Stat(candidate.Dir.Join(datadir.Kept, kept, file)); err == nil {
+				return candidate.Dir.Join(datadir.Kept, kept)
 			}
 		}
 	}
@@ -108,16 +108,16 @@ func (b *backupStorage) UseDisk(
 		return b.node.groupVolumes.Use(ctx, spec.Group, use)
 	}
 
-	dir, err := b.node.disks.dir(spec.Disk)
-	if err != nil {
-		return err
+	err := b.node.disks.WhileInUse(ctx, spec.Disk, use)
+	if disk.IsUnusable(err) {
+		return api.Errorf(http.StatusConflict, "%v: use a node on which `holdfast status` shows that disk", err)
 	}
-	return use(ctx, dir)
+	return err
 }
 
 // Restore implements offsite.Storage.
 func (b *backupStorage) Restore(dir, name string, former *volume.Identity, fill func(*volume.Restorer) error) error {
-	epoch := b.node.replicas.newEpoch(true /* takeOver */)
+	epoch := b.node.replicas.NewEpoch(true /* takeOver */)
 	return volumeserver.Restore(dir, name, former, epoch, fill)
 }
 

@@ -19,15 +19,20 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	cfg.Cache = uint64(cacheBytes(n.local, n.memory))
 	cfg.MemoryLimit = uint64(n.memory.Limit())
 	cfg.MemoryProblem = memory.Check(cfg.MemoryLimit, durable.IsWitness(n.id.Node), countVolumes(n.state(), n.id.Node))
-	cfg.Disks = make(map[string]string)
-	for _, disk := range n.disks.working()[1:] { // the first is the data directory
-		cfg.Disks[disk.name] = disk.dir.Path
-	}
 	cfg.Witness = durable.IsWitness(n.id.Node)
+
+	// The checks would wait for a disk that hangs. The alerts report those that are left out.
+	cfg.Disks = make(map[string]string)
 	cfg.Fast = make(map[string]string)
-	for _, disk := range n.disks.working() {
-		if disk.fast() != nil && disk.fast().failed() == nil {
-			cfg.Fast[disk.dir.Path] = disk.fast().dir.Path
+	for _, one := range n.disks.ForVolumes() {
+		if one.Err() != nil {
+			continue
+		}
+		if one != n.disks.Data() {
+			cfg.Disks[one.Name] = one.Dir.Path
+		}
+		if fast := one.Fast(); fast != nil && fast.Err() == nil {
+			cfg.Fast[one.Dir.Path] = fast.Dir.Path
 		}
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()

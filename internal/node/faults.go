@@ -10,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/monitor"
@@ -22,10 +23,8 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.linkFaults(state),
 		n.peers.LinkFaults(),
 		n.diskFaults(),
-		n.replicas.missingDisks(state),
-		n.replicas.exhaustionFaults(),
+		n.replicas.NodeFaults(),
 		n.crowdFaults(state),
-		n.replicas.keptFaults(),
 		n.returnedNodes.faults(),
 		n.addressFaults(),
 		n.movedNodes.faults(),
@@ -94,30 +93,25 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// diskFaults reports at most one fault for this node's disks: a full disk comes first, then a hung
-// one, then a slow one. A disk counts as hung if a replica has made no progress for
-// core.DefaultDiskTimeout, the time after which a leader transfers leadership.
+// diskFaults reports what the supervisors of the disks have found. Unless that explains it, it adds
+// a fault if a replica is slow, or has made no progress for core.DefaultDiskTimeout. A leader hands
+// over after that time, which is before a supervisor can tell which disk it is.
 func (n *Node) diskFaults() []api.Fault {
-	for _, disk := range n.disks.devices() {
-		if disk.space.RecentlyRefusedWrite() {
-			fault := n.fault(api.FaultDiskFull, disk.dir.Path)
-			if disk != n.disks.data {
-				fault.Setting = disk.name
-			}
-			return []api.Fault{fault}
-		}
+	faults := n.disks.Faults()
+	if slices.ContainsFunc(faults, func(f api.Fault) bool { return f.Kind != api.FaultDiskFailed }) {
+		return faults
 	}
+	return append(faults, n.stallFaults()...)
+}
 
+func (n *Node) stallFaults() []api.Fault {
 	clusterStatus := n.cluster.Status()
 	hungFor := clusterStatus.DiskHangsNS
 	latency := clusterStatus.DiskLatencyNS
-	for _, member := range n.replicas.all() {
+	for _, member := range n.replicas.Members() {
 		status := member.Raft().Status()
-		hungFor = max(hungFor, status.DiskHangsNS)
+		hungFor = max(hungFor, int64(replicas.StalledFor(member, &status)))
 		latency = max(latency, status.DiskLatencyNS)
-	}
-	for _, server := range n.replicas.servers() {
-		hungFor = max(hungFor, int64(server.DataDiskHungFor()))
 	}
 
 	switch {

@@ -11,7 +11,7 @@ import (
 )
 
 func newActivity(n *Node) *activity.Service {
-	data := n.disks.data
+	data := n.disks.Data()
 	return activity.New(activity.Config{
 		Self:     n.id.Node,
 		Recorder: n.meters,
@@ -23,12 +23,12 @@ func newActivity(n *Node) *activity.Service {
 		},
 		Witness:   durable.IsWitness(n.id.Node),
 		Read:      func() activity.Reading { return takeReading(n) },
-		Path:      data.dir.Join(activity.HistoryFile),
+		Path:      data.Dir.Join(activity.HistoryFile),
 		ClusterID: n.id.ClusterID,
 		HasRoom: func(bytes uint64) bool {
 			// The space that the ballast has freed is meant for the replicas.
-			usage, err := data.space.Usage()
-			return err == nil && !usage.Below(data.space.MinFree()+bytes)
+			usage, err := data.Space.Usage()
+			return err == nil && !usage.Below(data.Space.MinFree()+bytes)
 		},
 		Log: n.log,
 	})
@@ -44,7 +44,7 @@ func takeReading(n *Node) activity.Reading {
 	}
 	reading.Writes, reading.Writing = n.usage.Writes()
 
-	for _, disk := range n.disks.status() {
+	for _, disk := range n.disks.Status() {
 		reading.Disks = append(reading.Disks, diskPoint(&disk))
 		if disk.Fast != nil {
 			reading.Disks = append(reading.Disks, fastPoint(&disk))

@@ -18,8 +18,8 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/admission"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/disk"
 	"holdfast/internal/node/vault"
-	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/ledger"
 )
 
@@ -46,7 +46,7 @@ type housekeeper struct {
 	peers       *peers.Peers
 	joinService *admission.Service
 	ledger      *ledger.Ledger
-	disks       *disks
+	disks       *disk.Set
 	clock       clock.Clock
 	log         *slog.Logger
 
@@ -72,14 +72,6 @@ func (h *housekeeper) run(ctx context.Context) {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
-
-		// A witness holds no data and should stay small, so it reserves no space with a ballast
-		// file.
-		if !durable.IsWitness(h.id.Node) {
-			if err := h.disks.data.space.EnsureBallast(); err != nil {
-				h.log.Info("failed to create the ballast; retrying", "err", err)
-			}
-		}
 
 		// Every command changes the state, even a refused one, and so wakes this loop again.
 		// Without a pause, a report that has no effect would be repeated at full speed.
@@ -134,7 +126,7 @@ func (h *housekeeper) reportMoved(ctx context.Context) error {
 		moved := held && entry.Disk != vol.DiskOn(h.id.Node)
 
 		// The old directory goes once the replica has opened on its new disk.
-		if entry.Leftover != nil && h.disks.isWorking(*entry.Leftover) {
+		if entry.Leftover != nil && h.disks.InUse(*entry.Leftover) {
 			continue
 		}
 		if !moved || !slices.Contains(vol.DataMembers(), h.id.Node) {
@@ -153,7 +145,7 @@ func (h *housekeeper) reportMoved(ctx context.Context) error {
 // reportChanges updates self, the cluster's record of this node, if it is out of date.
 func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) error {
 	cert := h.creds.Self()
-	disks := h.disks.workingNames()
+	disks := h.disks.NamesInUse()
 	report := cluster.ReportNode{
 		Number:     h.id.Node,
 		Peer:       h.id.PeerAddress,
@@ -163,7 +155,7 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 		Expires:    cert.Expires,
 		Generation: cert.Generation,
 		Disks:      &disks,
-		Encrypted:  h.disks.encrypted(),
+		Encrypted:  h.disks.Encrypted(),
 	}
 
 	sameContact := self.Peer == report.Peer && self.Serial == report.Serial

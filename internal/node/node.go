@@ -28,11 +28,13 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/resources"
 	"holdfast/internal/base/systemd"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/failover/groupcontrol"
+	"holdfast/internal/failover/pair"
 	"holdfast/internal/failover/paircontrol"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/identity"
@@ -40,9 +42,13 @@ import (
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/node/admission"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/disk"
+	"holdfast/internal/node/diskadmin"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/recovery"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/node/secretstore"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/node/vault"
@@ -56,6 +62,7 @@ import (
 	"holdfast/internal/server/outage"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/server/volumeserver"
+	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
@@ -119,9 +126,12 @@ type Node struct {
 	ctx  context.Context // canceled when the node stops
 	work sync.WaitGroup  // the node's own goroutines
 
-	disks     *disks
-	diskAdmin *diskAdmin
-	replicas  *replicas
+	// changes is signaled when the cluster state or this node's activity changes.
+	changes   *wait.Changes
+	disks     *disk.Set
+	overrides disklist.Overrides // as of the start
+	diskAdmin *diskadmin.Admin
+	replicas  *replicas.Manager
 	memory    *memory.Plan
 	caches    *volumeserver.Caches // shared by all volumes
 
@@ -154,7 +164,7 @@ type Tuning struct {
 	// ClusterSegmentBytes is the segment size of the cluster's own log. No command may be larger.
 	ClusterSegmentBytes int64
 	// Store wraps the store of each volume replica on the disk at data.
-	Store func(data string, st store.Store) store.Store
+	Store func(data, volume string, st store.Store) store.Store
 	// Log wraps the log of each volume replica.
 	Log func(durable.Log) durable.Log
 	// ClusterLog wraps the cluster's own log.
@@ -164,8 +174,9 @@ type Tuning struct {
 	// Space overrides the free and total bytes of a disk, and Files its inode counts.
 	Space func(data string) (free, total uint64, err error)
 	Files func(data string) (free, total uint64)
-	// Ballast is the file system through which the ballast is created.
-	Ballast vfs.FS
+	// FS is the file system through which the node keeps its ledger, and looks after its disks and
+	// the directories of its replicas.
+	FS datadir.FS
 	// IsMountPoint replaces the test of whether a disk is mounted on a directory.
 	IsMountPoint func(dir string) bool
 	// Sys replaces /sys, where the node looks for dm-crypt.
@@ -212,6 +223,7 @@ func runOnce(
 		logTail:       tail,
 		started:       time.Now(),
 		tuning:        tuning,
+		changes:       new(wait.Changes),
 		fatal:         make(chan error, 1),
 		platform:      platform.From(ctx),
 		pace:          meter,
@@ -243,30 +255,17 @@ func runOnce(
 		return err
 	}
 
-	data := newDisk(dataDirName, local.Data, local, tuning, log)
-	node.disks = &disks{id: node.id, data: data}
-	unlock, err := data.dir.Lock()
-	if err != nil {
+	if node.disks, err = node.openDataDir(ctx); err != nil {
 		return err
 	}
-	defer unlock()
-
-	// Reject data in an outdated format before anything is changed. Other errors are reported
-	// later, by open.
-	_, err = cluster.OpenMachine(vfs.OS(), cluster.StateFile(join.Dir(local.Data)), nil /* changed */)
-	if errors.Is(err, cluster.ErrTooOld) {
+	defer node.disks.Close()
+	if node.overrides, err = diskadmin.LoadOverrides(local, log); err != nil {
 		return err
 	}
-	if err := node.disks.data.makeSpaceToStart(); err != nil {
-		return err
-	}
-	if err := node.disks.open(local, tuning, log); err != nil {
-		return err
-	}
-	defer node.disks.close()
+	node.disks.Start(node.overrides.Apply(local))
 
 	node.jobGuard = quarantine.Open(quarantine.Config{
-		Path:     data.dir.Join(quarantine.FileName),
+		Path:     node.disks.Data().Dir.Join(quarantine.FileName),
 		Release:  release,
 		Log:      log,
 		Boot:     node.platform.Boot(),
@@ -283,6 +282,30 @@ func runOnce(
 	}()
 
 	return node.run(memory.With(ctx, node.memory))
+}
+
+// openDataDir returns the node's disks, with only the data directory yet.
+func (n *Node) openDataDir(ctx context.Context) (*disk.Set, error) {
+	// Data in an outdated format is rejected before anything is changed. Other errors are reported
+	// later, by open.
+	checkFormat := func() error {
+		_, err := cluster.OpenMachine(vfs.OS(), cluster.StateFile(join.Dir(n.local.Data)), nil /* changed */)
+		if errors.Is(err, cluster.ErrTooOld) {
+			return err
+		}
+		return nil
+	}
+
+	return disk.Open(ctx, disk.Config{
+		Identity: n.id,
+		Log:      n.log,
+		Changes:  n.changes,
+		Fail:     n.fail,
+		FS:       n.tuning.FS,
+		Space:    n.tuning.Space,
+		Inodes:   n.tuning.Files,
+		Sys:      n.tuning.Sys,
+	}, n.local, checkFormat)
 }
 
 // run starts the node, whose disks are open, and returns when it has stopped or failed.
@@ -376,7 +399,7 @@ func (n *Node) open() error {
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
 	n.dialer.Detours = n.peers.Detours
 
-	if n.ledger, err = ledger.Load(n.local.Data); err != nil {
+	if n.ledger, err = ledger.Load(n.disks.Data().Dir.Files(), n.local.Data); err != nil {
 		return err
 	}
 	hints, err := join.LoadHints(n.local.Data)
@@ -388,8 +411,9 @@ func (n *Node) open() error {
 		Identity:     n.id,
 		Vault:        n.vault,
 		Data:         n.local.Data,
-		Disk:         &n.disks.data.space,
+		Disk:         &n.disks.Data().Space,
 		Ledger:       n.ledger,
+		Changes:      n.changes,
 		Clock:        n.platform,
 		Ticks:        &n.ticks,
 		Log:          n.log,
@@ -476,25 +500,31 @@ func (n *Node) open() error {
 func (n *Node) assemble() {
 	n.features = n.listFeatures()
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
-	n.replicas = &replicas{
-		id:           n.id,
-		cluster:      n.cluster,
-		ledger:       n.ledger,
-		disks:        n.disks,
-		clock:        n.platform,
-		log:          n.log,
-		ctx:          n.ctx,
-		work:         &n.work,
-		serverConfig: n.volumeConfig,
-		recordEvent:  n.recordEvent,
-		connected:    func(node uint64) bool { return n.transport.Connected(node) },
-		fail:         n.fail,
-		groups:       map[uint32]group{},
-		openErrors:   map[uint32]error{},
-		moveTurn:     make(chan struct{}, 1),
-	}
-	n.disks.onFailure = n.replicas.stopOn
-	n.diskAdmin = &diskAdmin{replicas: n.replicas, cluster: n, settings: n.settings, tuning: n.tuning}
+	n.replicas = replicas.New(n.ctx, replicas.Config{
+		Identity:     n.id,
+		Cluster:      n.cluster,
+		Ledger:       n.ledger,
+		Disks:        n.disks,
+		Clock:        n.platform,
+		Log:          n.log,
+		ServerConfig: n.volumeConfig,
+		RecordEvent:  n.recordEvent,
+		Connected:    func(node uint64) bool { return n.transport.Connected(node) },
+		Fail:         n.fail,
+		Go:           n.work.Go,
+	})
+	n.diskAdmin = diskadmin.New(n.ctx, diskadmin.Config{
+		Identity:     n.id,
+		Disks:        n.disks,
+		Replicas:     n.replicas,
+		Member:       n.cluster,
+		Cluster:      n,
+		Settings:     n.settings,
+		Overrides:    n.overrides,
+		AgreedTime:   n.agreedTime,
+		RecordEvent:  n.recordEvent,
+		IsMountPoint: n.tuning.IsMountPoint,
+	})
 
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
@@ -564,11 +594,11 @@ func (n *Node) assemble() {
 	})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self:         n.id.Node,
-		Host:         diskHost{volumeHost: volumeHost{node: n}, disk: n.disks.data},
+		Host:         diskHost{volumeHost: volumeHost{node: n}, disk: n.disks.Data()},
 		Changes:      n.cluster.Changes,
-		ServerConfig: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) },
-		Data:         n.disks.data.dir,
-		NewEpoch:     n.replicas.newEpoch,
+		ServerConfig: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.Data()) },
+		Data:         n.disks.Data().Dir,
+		NewEpoch:     n.replicas.NewEpoch,
 		Device:       n.groupDevice,
 		TimeLog:      n.usage.TimeLog,
 		CacheBytes:   groupCacheBytes(n.local, n.memory),
@@ -580,8 +610,8 @@ func (n *Node) assemble() {
 		Name:          n.id.Name,
 		Cluster:       n.cluster,
 		Peers:         n.peers,
-		Members:       n.replicas.members,
-		Unusable:      n.replicas.unusable,
+		Members:       n.raftMembers,
+		Unusable:      n.replicas.Unusable,
 		SetPoweredOff: n.groupController.SetPoweredOff,
 		Note:          n.recordEvent,
 		Pace:          n.pace,
@@ -598,7 +628,7 @@ func (n *Node) assemble() {
 		Cluster:       n.cluster,
 		Peers:         n.peers,
 		Status:        status,
-		Copies:        n.replicas.lastCopies,
+		Copies:        n.replicas.LastCopies,
 		ContinueAlone: n.continueAlone,
 	})
 }
@@ -628,9 +658,8 @@ func (n *Node) serve() error {
 
 	// Apply the cluster state saved before the node stopped, so that its volumes need not wait for
 	// the cluster leader.
-	if err := n.reconcile(); err != nil {
-		return err
-	}
+	n.reconcile()
+	n.replicas.Settle(n.ctx)
 	n.work.Go(func() { n.fail(n.mux.Serve(n.ctx)) })
 	n.cluster.Start()
 
@@ -656,11 +685,6 @@ func (n *Node) startLoops() {
 		log:         n.log,
 	}
 	n.work.Go(func() { keeper.run(n.ctx) })
-	for _, disk := range n.disks.devices()[1:] { // the housekeeper looks after the data directory
-		if !disk.retired {
-			n.work.Go(func() { n.disks.watch(n.ctx, disk) })
-		}
-	}
 
 	n.work.Go(func() { n.activity.Run(n.ctx) })
 	n.work.Go(n.watchRequests)
@@ -787,7 +811,7 @@ func (n *Node) checkAlive() error {
 	if err := n.cluster.Replica().Ping(ctx); err != nil {
 		return fmt.Errorf("the cluster's Raft group did not respond for %v", timeout)
 	}
-	for _, member := range n.replicas.all() {
+	for _, member := range n.replicas.Members() {
 		if err := member.Raft().Ping(ctx); err != nil {
 			return fmt.Errorf("the Raft group of a volume did not respond for %v", timeout)
 		}
@@ -797,7 +821,16 @@ func (n *Node) checkAlive() error {
 
 // servers returns the volume replicas on this node, wherever their files are stored.
 func (n *Node) servers() []*volumeserver.Server {
-	return append(n.replicas.servers(), n.groupVolumes.Servers()...)
+	return append(n.replicas.Servers(), n.groupVolumes.Servers()...)
+}
+
+// raftMembers returns this node's members of all Raft groups.
+func (n *Node) raftMembers() map[uint32]pair.Member {
+	all := map[uint32]pair.Member{cluster.OwnGroup: n.cluster.Replica()}
+	for id, member := range n.replicas.Members() {
+		all[id] = member.Raft()
+	}
+	return all
 }
 
 // handOver transfers the leadership of every group that this node leads.
@@ -806,7 +839,7 @@ func (n *Node) handOver() {
 	defer cancel()
 
 	var transfers sync.WaitGroup
-	for _, member := range n.replicas.all() {
+	for _, member := range n.replicas.Members() {
 		transfers.Go(func() { member.HandOver(ctx, "node "+n.id.Name+" is stopping") })
 	}
 	transfers.Go(func() { n.cluster.HandOver(ctx) })
@@ -826,7 +859,7 @@ func (n *Node) close() error {
 		n.diskHung = true
 		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: "+
 			"its data is left as after a power failure, so no acknowledged write is lost. Check the disk",
-			n.local.Data, closeTimeout))
+			n.slowestDisk(), closeTimeout))
 	}
 
 	errs = append(errs, closeTransports(n.transport, n.relayed))
@@ -840,6 +873,16 @@ func (n *Node) close() error {
 		n.peers.Close()
 	}
 	return errors.Join(errs...)
+}
+
+// slowestDisk returns the directory of a disk that hangs, or else the data directory.
+func (n *Node) slowestDisk() string {
+	for _, one := range n.disks.All() {
+		if one.Health().HungFor > 0 {
+			return one.Dir.Path
+		}
+	}
+	return n.local.Data
 }
 
 // closeTransports closes those of the transports that are not nil or closed already.
@@ -867,7 +910,7 @@ func (n *Node) closeGroups() error {
 	}
 	defer n.groupVolumes.Wait()
 
-	replicasErr := n.replicas.close()
+	replicasErr := n.replicas.Close()
 	clusterErr := n.cluster.Close()
 	return errors.Join(replicasErr, clusterErr)
 }
@@ -878,7 +921,18 @@ func (n *Node) wait() {
 		return
 	}
 
-	n.work.Wait()
+	// After a failure, nothing has been closed, so a hung disk has not been noticed yet.
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		n.work.Wait()
+	}()
+	wait.AtMost(context.Background(), closeTimeout, ended)
+	if !wait.Ended(ended) {
+		n.diskHung = true
+		return
+	}
+
 	if n.alerts != nil {
 		n.alerts.notifier.Close()
 	}
@@ -893,7 +947,7 @@ func (n *Node) server(id uint32) *volumeserver.Server {
 	if server, _ := n.groupVolumes.Server(id); server != nil {
 		return server
 	}
-	member, _ := n.replicas.lookup(id)
+	member, _ := n.replicas.Lookup(id)
 	server, _ := member.(*volumeserver.Server)
 	return server
 }

@@ -3,52 +3,42 @@ package node
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
-	"holdfast/internal/storage/vfs"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/wire/rpc"
 )
 
-// ReconcileRetry is the delay before retrying a volume that failed to start.
-const ReconcileRetry = 2 * time.Second
-
-// follow reconciles the node with the cluster state until the node stops.
+// follow hands the cluster state to the parts of the node until the node stops. Nothing that it
+// calls may wait for a disk, or one that hangs would keep the old settings in force for all volumes.
 func (n *Node) follow() {
 	for n.ctx.Err() == nil {
 		changed := n.cluster.Changes.Next()
-		if err := n.reconcile(); vfs.Exhausted(err) {
-			n.log.Warn("the node is out of file descriptors or memory; retrying", "err", err)
-		} else if err != nil {
-			n.fail(err)
-			return
-		}
-		wait.AtMost(n.ctx, wait.UntilBeat(ReconcileRetry), changed)
+		n.reconcile()
+		wait.AtMost(n.ctx, wait.UntilBeat(replicas.RetryInterval), changed)
 	}
 }
 
-// reconcile updates the node's peers and replicas to match the cluster state, and saves that state.
-// An error stops the node, except that follow retries after a lack of file descriptors or memory.
-func (n *Node) reconcile() error {
+// reconcile is one round of follow.
+func (n *Node) reconcile() {
 	state, index := n.cluster.StateAndIndex()
 	n.raftPeers.updateTransport(n.ctx, state)
 	if state.ID == "" {
-		return nil // there is no state yet
+		return // there is no state yet
 	}
 
 	n.applyTiming(state)
-	n.applyMembership(state)
+	n.disconnectRefused(state)
+
+	// A port that the node holds for a volume must be free before a replica of that volume opens.
 	n.nodePorts.CloseStale(state)
-	if err := n.replicas.reconcile(state, index); err != nil {
-		return err
-	}
+	n.replicas.Assign(state, index)
 	n.nodePorts.OpenMissing(n.ctx, state)
 	n.mapPorts()
-	return nil
 }
 
 // mapPorts registers the service ports of each volume address with the port mapper, for NFSv3
@@ -81,26 +71,8 @@ func (n *Node) lockerFaults() []api.Fault {
 	return []api.Fault{n.fault(api.FaultLockers, strings.Join(names, " and "))}
 }
 
-// applyMembership closes the connections of refused peers and updates this node's election priority
-// in each group.
-func (n *Node) applyMembership(state *cluster.State) {
+// disconnectRefused closes the connections of the peers that state refuses.
+func (n *Node) disconnectRefused(state *cluster.State) {
 	n.mux.Disconnect(n.gatekeeper.evicts)
 	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.Rotation.IsOld(peer.Generation) })
-
-	self := state.Node(n.id.Node)
-	if self == nil {
-		return
-	}
-
-	willingToLead := !self.Standby && !self.Leaving
-	for _, member := range n.replicas.all() {
-		raft := member.Raft()
-		leaderless := raft.Status().Leader == 0
-		if leaderless && willingToLead {
-			// Until a leader is elected, keep the low priority that ensureReplica gives to nodes
-			// other than the volume's home.
-			continue
-		}
-		raft.SetLowPriority(member.LowPriority())
-	}
 }

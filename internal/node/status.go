@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -14,12 +13,11 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/backing"
-	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
-	"holdfast/internal/storage/vfs"
 )
 
 // Status implements workflow.Cluster. With local, it returns only this node's view, without alerts.
@@ -67,7 +65,7 @@ func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
 // localStatus returns the status as this node sees it, without querying other nodes.
 func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool) api.Status {
 	members := []report.Member{n.cluster}
-	for _, member := range n.replicas.all() {
+	for _, member := range n.replicas.Members() {
 		members = append(members, member.Raft())
 	}
 	inquiry := report.Inquire(ctx, state.TimingInForce(), members, n.transport.Connected)
@@ -99,8 +97,9 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 		status.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
 
-	disks := n.disks.status()
-	n.replicas.describeMoves(disks)
+	n.disks.Refresh(ctx)
+	disks := n.disks.Status()
+	n.replicas.DescribeMoves(disks)
 	forecastDisks(n, state, disks)
 	dataDir := disks[0]
 	status.DiskFreeBytes = dataDir.FreeBytes
@@ -115,7 +114,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 	status.Holds = report.Holds(state)
 	status.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
-		status.Volumes = append(status.Volumes, n.volumeStatus(state, &state.Volumes[i], inquiry, disks, brief))
+		status.Volumes = append(status.Volumes, n.volumeStatus(state, &state.Volumes[i], inquiry, brief))
 	}
 	return status
 }
@@ -185,49 +184,30 @@ func (n *Node) describeContact(other *api.NodeStatus) {
 	other.AbsentFor = n.transport.AbsentFor(other.ID)
 }
 
-// volumeStatus returns this node's view of a volume. disks describes its disks.
+// volumeStatus returns this node's view of a volume.
 func (n *Node) volumeStatus(
-	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, disks []api.DiskStatus, brief bool,
+	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, brief bool,
 ) api.VolumeStatus {
 	status := configuredStatus(state, vol)
 
-	member, openErr := n.replicas.lookup(vol.ID)
-	var shortage string // why the replica lacks space
-	if errors.Is(openErr, capacity.ErrNoSpace) {
-		// A lack of space has a fault of its own, and must not be reported as damage.
-		shortage = openErr.Error()
-		openErr = nil
-	}
+	member, _ := n.replicas.Lookup(vol.ID)
+	faults, corrupt := n.replicas.VolumeFaults(vol)
 	if server, err := n.groupVolumes.Server(vol.ID); server != nil {
 		member = server
 	} else if err != nil {
-		openErr = err
+		faults, corrupt = replicas.OpenFaults(n.id.Name, err)
+	}
+	status.Faults = append(status.Faults, faults...)
+	if corrupt {
+		n.markCorrupt(&status, vol)
 	}
 
-	diskName := n.replicas.diskOf(vol)
-	disk := n.disks.named(diskName)
-	diskStatus := statusOfDisk(disks, diskName)
-	diskUsable := disk != nil && diskStatus != nil && !diskStatus.Failed
-	if diskUsable && shortage == "" {
-		shortage = disk.space.Shortages.WaitReason(vol.ID, diskStatus.TotalBytes)
-	}
-	if shortage != "" {
-		status.Faults = append(status.Faults, n.fault(api.FaultNoSpace, shortage))
-	}
-	status.Faults = append(status.Faults, n.replicas.moveFaults(vol)...)
-
-	if member != nil {
-		n.describeMember(&status, state, vol, member, inquiry, brief)
-		status.Forecast = n.activity.VolumeForecast(state, &status)
+	if member == nil {
+		status.Role = "none"
 		return status
 	}
-
-	status.Role = "none"
-	// An unusable disk is reported by replicas.missingDisks.
-	fastFailed := diskUsable && diskStatus.Fast != nil && diskStatus.Fast.Failed && errors.Is(openErr, errDiskUnusable)
-	if diskUsable && !fastFailed && openErr != nil {
-		n.describeOpenError(&status, vol, openErr)
-	}
+	n.describeMember(&status, state, vol, member, inquiry, brief)
+	status.Forecast = n.activity.VolumeForecast(state, &status)
 	return status
 }
 
@@ -276,26 +256,10 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 	return status
 }
 
-// describeOpenError adds the fault of a replica that failed to open.
-func (n *Node) describeOpenError(status *api.VolumeStatus, vol *cluster.Volume, err error) {
-	if errors.Is(err, core.ErrFilesGone) {
-		status.Faults = append(status.Faults, n.fault(api.FaultFilesGone, "" /* detail */))
-		return
-	}
-	if vfs.Exhausted(err) {
-		return // exhaustionFaults reports it
-	}
-
-	status.Faults = append(status.Faults, n.fault(api.FaultDamaged, err.Error()))
-	if volumeserver.IsCorrupt(err) {
-		n.markCorrupt(status, vol)
-	}
-}
-
 // describeMember adds what this node's open replica or witness knows about its volume.
 func (n *Node) describeMember(
-	status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, member group, inquiry report.Inquiry,
-	brief bool,
+	status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, member replicas.Member,
+	inquiry report.Inquiry, brief bool,
 ) {
 	raft := inquiry.ConfirmedStatus(member.Raft())
 	status.Role = raft.Role.String()

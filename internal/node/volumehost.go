@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/disk"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/volumeserver"
@@ -68,11 +69,11 @@ func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.Pr
 // diskHost is the volumeHost of the volumes on one disk.
 type diskHost struct {
 	volumeHost
-	disk *dataDisk
+	disk *disk.Disk
 }
 
 // Trash implements volumeserver.Host.
-func (h diskHost) Trash(dir, name string) error { return h.disk.dir.ToTrash(dir, name) }
+func (h diskHost) Trash(dir, name string) error { return h.disk.Dir.ToTrash(dir, name) }
 
 // NewReplica creates this node's member of a volume's Raft group, and records it in the ledger.
 func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
@@ -102,7 +103,7 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	entry := ledger.Entry{
 		Since:      node.cluster.Applied(),
 		Generation: vol.Generations[node.id.Node],
-		Disk:       node.replicas.diskOf(vol),
+		Disk:       node.replicas.DiskOf(vol),
 	}
 	if err := node.ledger.Add(uint64(vol.ID), entry); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)
@@ -111,15 +112,14 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 }
 
 // volumeConfig returns the configuration for this node's member of a volume.
-func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.Config {
+func (n *Node) volumeConfig(vol *cluster.Volume, home *disk.Disk) *volumeserver.Config {
 	cfg := &volumeserver.Config{
-		Host:            diskHost{volumeHost: volumeHost{node: n}, disk: disk},
+		Host:            diskHost{volumeHost: volumeHost{node: n}, disk: home},
 		Node:            volumeserver.Node{Number: n.id.Node, Name: n.id.Name},
-		Dir:             disk.dir.Volume(vol.Spec.Name, vol.ID),
+		Dir:             home.Dir.Volume(vol.Spec.Name, vol.ID),
 		Log:             n.log,
-		Disk:            &disk.space,
+		Disk:            &home.Space,
 		Transport:       n.transport,
-		Fail:            func(err error) { n.replicas.handleFailure(disk, err) },
 		Network:         n.network,
 		Neighbors:       n.neighbors,
 		Features:        n.features,
@@ -140,7 +140,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 	}
 
 	if wrap := n.tuning.Store; wrap != nil {
-		cfg.Wrap = func(st store.Store) store.Store { return wrap(disk.dir.Path, st) }
+		cfg.Wrap = func(st store.Store) store.Store { return wrap(home.Dir.Path, vol.Spec.Name, st) }
 	}
 	return cfg
 }

@@ -96,7 +96,7 @@ func Usage(dir string) (total uint64) {
 
 // lightBallast creates a ballast that takes neither space nor inodes. Disk would not count them,
 // and reserving them is a quarter of a test's work.
-type lightBallast struct{ vfs.FS }
+type lightBallast struct{ datadir.FS }
 
 // Create leaves out the hundreds of numbered files that reserve inodes. Other files reserve no
 // space.

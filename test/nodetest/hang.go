@@ -15,7 +15,7 @@ import (
 func NewClusterOnHangingDisks(t *testing.T, roles []cluster.Role) (*Cluster, *HangingDisks) {
 	hanging := &HangingDisks{hung: map[string]hang{}}
 	tuning := SmallLogs
-	tuning.Store = func(dir string, inner store.Store) store.Store {
+	tuning.Store = func(dir, _ string, inner store.Store) store.Store {
 		return hangingStore{inner, hanging, dir}
 	}
 	return NewWithVolume(t, Options{Roles: roles, Tuning: tuning}), hanging

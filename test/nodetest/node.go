@@ -26,7 +26,7 @@ import (
 	"holdfast/internal/node"
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/datadir"
 )
 
 // Node is one member of a cluster.
@@ -189,7 +189,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning.Sys = n.Dir + "-sys" // The disks of the machine that runs the test must not matter.
 	tuning.Resources = n.Resources.sample
 	if options.Tmpfs == "" {
-		tuning.Ballast = lightBallast{vfs.OS()}
+		tuning.FS = lightBallast{datadir.OS()}
 		tuning.ClusterSegmentBytes = cmp.Or(tuning.ClusterSegmentBytes, smallClusterSegments)
 		// A total of 0 inodes stands for a file system without a limit.
 		tuning.Files = func(string) (free, total uint64) { return 0, 0 }

@@ -27,6 +27,7 @@ import (
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/storage/ledger"
+	"holdfast/internal/storage/vfs"
 )
 
 // These tests need the inside of one member. Package node tests members together.
@@ -70,7 +71,7 @@ func (n *founder) must(errs ...error) {
 // start opens the member, calls opened, and lets it run for a while.
 func (n *founder) start(opened func()) {
 	ctx, cancel := context.WithCancel(n.on.Context(n.t.Context()))
-	book, ledgerErr := ledger.Load(n.data)
+	book, ledgerErr := ledger.Load(vfs.OS(), n.data)
 	hints, hintsErr := join.LoadHints(n.data)
 	listener, err := platform.Listen(ctx, "tcp", n.id.PeerAddress)
 	n.must(ledgerErr, hintsErr, err)

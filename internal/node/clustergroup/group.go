@@ -49,10 +49,12 @@ type Config struct {
 	Data     string             // this node's data directory
 	Disk     *capacity.Disk
 	Ledger   *ledger.Ledger
-	Clock    clock.Clock
-	Ticks    *replica.Ticks
-	Log      *slog.Logger
-	Peers    Peers
+	// Changes becomes Member.Changes, unless it is nil.
+	Changes *wait.Changes
+	Clock   clock.Clock
+	Ticks   *replica.Ticks
+	Log     *slog.Logger
+	Peers   Peers
 	// SegmentBytes replaces the size of the log's segments, unless it is 0. It is for tests, which
 	// must then keep their commands smaller than that.
 	SegmentBytes int64
@@ -141,7 +143,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	member := &Member{
 		ctx:     ctx,
 		cfg:     cfg,
-		Changes: new(wait.Changes),
+		Changes: cmp.Or(cfg.Changes, new(wait.Changes)),
 		pace:    pace.From(ctx),
 		waiter:  capacity.NewWaiter(ctx, cfg.Disk, cfg.Fail),
 	}

@@ -91,23 +91,35 @@ func (d *Dir) VolumeDirs() (names []string, err error) {
 type Dir struct {
 	Path string
 	Log  *slog.Logger
+	// FS holds the directory. If it is nil, the operating system's is used.
+	FS FS
 
 	emptying atomic.Bool // the trash is being emptied
 }
 
+// Files returns the file system that holds the directory.
+func (d *Dir) Files() FS {
+	if d.FS != nil {
+		return d.FS
+	}
+	return OS()
+}
+
+// lockFile is the file that Lock locks.
+const lockFile = "lock"
+
 // Lock ensures that no other process uses the directory. The kernel releases the lock when the
 // process exits for any reason.
 func (d *Dir) Lock() (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(d.Path, "lock"), os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("open the data directory's lock file: %w", err)
-	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
+	unlock, err = d.Files().Lock(d.Join(lockFile))
+	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, fmt.Errorf("the data directory %s is in use by another holdfast process: "+
 			"stop that process first, or give this node its own directory (%w)", d.Path, err)
 	}
-	return func() { f.Close() }, nil
+	if err != nil {
+		return nil, fmt.Errorf("open the data directory's lock file: %w", err)
+	}
+	return unlock, nil
 }
 
 // Join returns a path within the directory.
@@ -136,7 +148,7 @@ func (d *Dir) FindVolume(id uint32) (dir, name string, err error) {
 // volumeEntries lists Volumes, which need not exist. Like os.ReadDir, it may return both entries
 // and an error.
 func (d *Dir) volumeEntries() ([]os.DirEntry, error) {
-	entries, err := os.ReadDir(d.Join(Volumes))
+	entries, err := d.Files().ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
@@ -148,27 +160,31 @@ func (d *Dir) VolumeIDs() ([]uint32, error) {
 	entries, err := d.volumeEntries()
 	var ids []uint32
 	for _, entry := range entries {
-		name := entry.Name()
-		number := name[strings.LastIndexByte(name, '-')+1:]
-		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
-			ids = append(ids, uint32(id))
+		if id, ok := VolumeID(entry.Name()); ok {
+			ids = append(ids, id)
 		}
 	}
 	return ids, err
 }
 
+// VolumeID returns the ID in the name of a volume's directory.
+func VolumeID(name string) (id uint32, ok bool) {
+	number, err := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 32)
+	return uint32(number), err == nil
+}
+
 // ToTrash moves a directory to the trash for later deletion. There it gets the given name with a
 // unique suffix.
 func (d *Dir) ToTrash(dir, name string) error {
-	if err := os.MkdirAll(d.Join(Trash), 0o700); err != nil {
+	if err := d.Files().MkdirAll(d.Join(Trash)); err != nil {
 		return err
 	}
-	return move(dir, d.Join(Trash, name+"."+clock.ID()))
+	return d.move(dir, d.Join(Trash, name+"."+clock.ID()))
 }
 
 // Discard durably removes a file or directory on the disk, if it exists.
 func (d *Dir) Discard(path string) error {
-	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
+	if _, err := d.Files().Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 
@@ -178,16 +194,16 @@ func (d *Dir) Discard(path string) error {
 	}
 
 	// Even the trash needs space.
-	if err := os.RemoveAll(path); err != nil {
+	if err := d.Files().RemoveAll(path); err != nil {
 		return err
 	}
-	return vfs.OS().SyncDir(filepath.Dir(path))
+	return d.Files().SyncDir(filepath.Dir(path))
 }
 
 // DropUnfinished moves what a crash has left of restores to the trash. It must not run during a
 // restore. A failure is only logged, because it costs nothing but space.
 func (d *Dir) DropUnfinished() {
-	entries, _ := os.ReadDir(d.Join(Restored)) // it usually does not exist
+	entries, _ := d.Files().ReadDir(d.Join(Restored)) // it usually does not exist
 	for _, entry := range entries {
 		if !strings.HasSuffix(entry.Name(), Unfinished) {
 			continue
@@ -203,7 +219,7 @@ func (d *Dir) DropUnfinished() {
 // files. The run function must call its argument asynchronously. Files that remain when ctx is
 // canceled are left for the next call.
 func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
-	entries, err := os.ReadDir(d.Join(Trash))
+	entries, err := d.Files().ReadDir(d.Join(Trash))
 	if errors.Is(err, os.ErrNotExist) || len(entries) == 0 {
 		return nil
 	}
@@ -218,7 +234,7 @@ func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	run(func() {
 		defer d.emptying.Store(false)
 		for _, entry := range entries {
-			if err := removeAll(ctx, d.Join(Trash, entry.Name())); err != nil && ctx.Err() == nil {
+			if err := d.removeAll(ctx, d.Join(Trash), entry); err != nil && ctx.Err() == nil {
 				d.Log.Warn("failed to delete the remaining files of a volume", "directory", entry.Name(), "err", err)
 			}
 		}
@@ -226,18 +242,24 @@ func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	return nil
 }
 
-// removeAll is an interruptible os.RemoveAll.
-func removeAll(ctx context.Context, dir string) error {
-	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() {
-			_ = os.Remove(path) // retried and reported below
-		}
-		return ctx.Err()
-	})
-	if err != nil {
+// removeAll is an interruptible os.RemoveAll for an entry of the directory parent.
+func (d *Dir) removeAll(ctx context.Context, parent string, entry fs.DirEntry) error {
+	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return os.RemoveAll(dir)
+
+	path := filepath.Join(parent, entry.Name())
+	if entry.IsDir() {
+		inside, _ := d.Files().ReadDir(path) // RemoveAll reports what is left
+		for _, child := range inside {
+			_ = d.removeAll(ctx, path, child)
+		}
+	}
+
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return d.Files().RemoveAll(path)
 }
 
 // ReleaseMark marks the directory of a replica that is to become a plain directory (see package
@@ -247,7 +269,7 @@ const ReleaseMark = "to-release"
 // ReleaseIfMarked checks whether a replica's directory contains ReleaseMark, and if so moves it to
 // where package adopt expects it.
 func (d *Dir) ReleaseIfMarked(dir string) (released bool, err error) {
-	_, err = os.Lstat(filepath.Join(dir, ReleaseMark))
+	_, err = d.Files().Lstat(filepath.Join(dir, ReleaseMark))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
@@ -261,16 +283,16 @@ func (d *Dir) ReleaseIfMarked(dir string) (released bool, err error) {
 
 // MoveToKept moves the directory of an unused replica to Kept and returns the new path.
 func (d *Dir) MoveToKept(dir string, now time.Time) (string, error) {
-	if err := os.MkdirAll(d.Join(Kept), 0o700); err != nil {
+	if err := d.makeDir(d.Join(Kept)); err != nil {
 		return "", fmt.Errorf("create the directory for kept copies: %w", err)
 	}
 
 	to := d.Join(Kept, filepath.Base(dir)+"."+now.UTC().Format("20060102-150405"))
-	if _, err := os.Lstat(to); err == nil {
+	if _, err := d.Files().Lstat(to); err == nil {
 		// Another copy was kept within the same second.
 		to += "." + clock.ID()
 	}
-	if err := move(dir, to); err != nil {
+	if err := d.move(dir, to); err != nil {
 		return "", fmt.Errorf("move a copy aside: %w", err)
 	}
 	return to, nil
@@ -279,19 +301,28 @@ func (d *Dir) MoveToKept(dir string, now time.Time) (string, error) {
 // MoveInto durably renames the directory from to the path to, and creates the parents of to if they
 // are missing.
 func (d *Dir) MoveInto(from, to string) error {
-	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
+	if err := d.makeDir(filepath.Dir(to)); err != nil {
 		return fmt.Errorf("create the volumes directory: %w", err)
 	}
-	return move(from, to)
+	return d.move(from, to)
+}
+
+// makeDir creates a directory, and makes its name durable, so that what moves into it is not lost
+// with it.
+func (d *Dir) makeDir(dir string) error {
+	if err := d.Files().MkdirAll(dir); err != nil {
+		return err
+	}
+	return d.Files().SyncDir(filepath.Dir(dir))
 }
 
 // move renames a directory durably.
-func move(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
+func (d *Dir) move(from, to string) error {
+	if err := d.Files().Rename(from, to); err != nil {
 		return err
 	}
 
-	fromErr := vfs.OS().SyncDir(filepath.Dir(from))
-	toErr := vfs.OS().SyncDir(filepath.Dir(to))
+	fromErr := d.Files().SyncDir(filepath.Dir(from))
+	toErr := d.Files().SyncDir(filepath.Dir(to))
 	return errors.Join(fromErr, toErr)
 }

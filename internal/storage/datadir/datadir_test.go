@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -102,10 +103,7 @@ func TestClaimInAnotherRole(t *testing.T) {
 		data := &Dir{Path: t.TempDir()}
 		disk := &Dir{Path: t.TempDir()}
 		claim := func(owner, name string) (string, error) {
-			if name == "" {
-				return disk.ClaimFast(data, owner)
-			}
-			return disk.Claim(data, owner, name)
+			return disk.Claim(Claim{Data: data, Owner: owner, Name: cmp.Or(name, disk.Path), Intent: Start})
 		}
 
 		if _, err := claim("c/11", tt.first); err != nil {

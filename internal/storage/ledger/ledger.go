@@ -7,8 +7,9 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"sync"
+	"sync/atomic"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -16,12 +17,14 @@ import (
 // that is not listed, the node may start as a new member (replica.Config.Fresh). For a listed group
 // whose files are gone, it must first recover the lost state from its peers.
 type Ledger struct {
+	fs   vfs.FS
 	file string
 	// Missing is set if the file does not exist, as on a node that has never run.
 	Missing bool
 
-	mu     sync.Mutex
-	groups map[uint64]Entry // by group ID
+	// writing serializes the changes. Readers take no lock, so that they never wait for the disk.
+	writing wait.Mutex
+	groups  atomic.Pointer[map[uint64]Entry] // by group ID; replaced, never changed
 }
 
 // Entry describes this node's membership in a group.
@@ -40,9 +43,11 @@ type Entry struct {
 }
 
 // Load reads the ledger from a node's data directory.
-func Load(data string) (*Ledger, error) {
-	l := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[uint64]Entry{}}
-	found, err := vfs.ReadJSON(vfs.OS(), l.file, &l.groups)
+func Load(fsys vfs.FS, data string) (*Ledger, error) {
+	l := &Ledger{fs: fsys, file: filepath.Join(data, "groups.json")}
+	groups := map[uint64]Entry{}
+	found, err := vfs.ReadJSON(fsys, l.file, &groups)
+	l.groups.Store(&groups)
 	l.Missing = !found
 	if err != nil {
 		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. "+
@@ -62,9 +67,7 @@ func (l *Ledger) ErrMissing() error {
 
 // Get returns the entry for a group, if there is one.
 func (l *Ledger) Get(group uint64) (entry Entry, ok bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	entry, ok = l.groups[group]
+	entry, ok = (*l.groups.Load())[group]
 	return entry, ok
 }
 
@@ -122,21 +125,19 @@ func (l *Ledger) Remove(group uint64) error {
 
 // List returns the IDs of all groups.
 func (l *Ledger) List() []uint64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Collect(maps.Keys(l.groups))
+	return slices.Collect(maps.Keys(*l.groups.Load()))
 }
 
 // change edits the entries. They stay as they were if the file cannot be written.
 func (l *Ledger) change(edit func(map[uint64]Entry)) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.writing.Lock()
+	defer l.writing.Unlock()
 
-	next := maps.Clone(l.groups)
+	next := maps.Clone(*l.groups.Load())
 	edit(next)
-	if err := vfs.WriteJSON(vfs.OS(), l.file, next); err != nil {
+	if err := vfs.WriteJSON(l.fs, l.file, next); err != nil {
 		return fmt.Errorf("record this node's volumes: %w", err)
 	}
-	l.groups = next
+	l.groups.Store(&next)
 	return nil
 }

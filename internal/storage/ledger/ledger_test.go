@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // TestGroupLedger checks that the ledger persists memberships and rejects invalid content.
@@ -15,7 +17,7 @@ func TestGroupLedger(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	groups, err := Load(dir)
+	groups, err := Load(vfs.OS(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +38,7 @@ func TestGroupLedger(t *testing.T) {
 		}
 	}
 
-	if groups, err = Load(dir); err != nil {
+	if groups, err = Load(vfs.OS(), dir); err != nil {
 		t.Fatal(err)
 	}
 	if entry, ok := groups.Get(3); !ok || entry != again || len(groups.List()) != 3 {
@@ -46,14 +48,14 @@ func TestGroupLedger(t *testing.T) {
 	if err := os.WriteFile(file, []byte(`{"3":"x"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Load(dir); err == nil || !strings.Contains(err.Error(), "groups.json") {
+	if _, err := Load(vfs.OS(), dir); err == nil || !strings.Contains(err.Error(), "groups.json") {
 		t.Errorf("Load of a damaged file: got %v, want an error that names groups.json", err)
 	}
 }
 
 // TestFailedWrite checks that an entry that could not be written does not pass for a durable one.
 func TestFailedWrite(t *testing.T) {
-	groups, err := Load(filepath.Join(t.TempDir(), "gone"))
+	groups, err := Load(vfs.OS(), filepath.Join(t.TempDir(), "gone"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ func TestCrashingJobIsTurnedOff(t *testing.T) {
 		var fixed atomic.Bool
 		var scrubs atomic.Int32
 		tuning := nodetest.SmallLogs
-		tuning.Store = func(_ string, st store.Store) store.Store {
+		tuning.Store = func(_, _ string, st store.Store) store.Store {
 			return scrubbedStore{st, func() {
 				scrubs.Add(1)
 				if !fixed.Load() {

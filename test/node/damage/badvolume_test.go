@@ -55,7 +55,6 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 		{"panic while opening", "open", true},
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
-			var opened atomic.Int32
 			var sick atomic.Bool
 			fault := func(op string) error {
 				if op != tt.op || !sick.Load() {
@@ -68,10 +67,8 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 			}
 
 			tuning := nodetest.SmallLogs
-			tuning.Store = func(_ string, inner store.Store) store.Store {
-				// Each start opens the volumes in order, so every second store is the good one.
-				count := opened.Add(1)
-				if count%2 == 0 {
+			tuning.Store = func(_, volume string, inner store.Store) store.Store {
+				if volume == "w" {
 					return inner
 				}
 				return faultyStore{Store: inner, fault: fault}

@@ -18,7 +18,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/node"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
@@ -467,7 +467,7 @@ func TestDamagedApply(t *testing.T) {
 		for range 2 { // the node stays up across restarts
 			c.Start(c.bad)
 			c.warned("is damaged or cannot be opened")
-			time.Sleep(node.ReconcileRetry + 100*time.Millisecond) // the node tries to reopen the replica
+			time.Sleep(replicas.RetryInterval + 100*time.Millisecond) // the node tries to reopen the replica
 			status, err := c.bad.API().Status(c.Context(), true)
 			if err != nil || status.Volumes[0].Role != "none" {
 				t.Fatalf("volumes on the damaged node: got %+v, %v, want the role \"none\"", status.Volumes, err)

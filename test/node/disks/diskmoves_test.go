@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
+	"holdfast/internal/storage/vfs"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -127,7 +128,7 @@ func TestCrashDuringDiskMove(t *testing.T) {
 			c.Must(setDisk(c, "fast", false /* force */))
 			c.Kill(only)
 
-			groups, err := ledger.Load(only.Dir)
+			groups, err := ledger.Load(vfs.OS(), only.Dir)
 			c.Must(err)
 			disk := &datadir.Dir{Path: fast(only)}
 			switch step {

@@ -141,7 +141,7 @@ func TestFailedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		var broken atomic.Value // the directory whose next sync fails
 		tune := nodetest.SmallLogs
-		tune.Store = func(dir string, st store.Store) store.Store {
+		tune.Store = func(dir, _ string, st store.Store) store.Store {
 			return unsyncedStore{st, func() bool { return broken.CompareAndSwap(dir, "") }}
 		}
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b", "c")

@@ -284,7 +284,7 @@ func TestWaitForLog(t *testing.T) {
 		var slow, hung atomic.Value
 		defer hung.Store("")
 		tune := nodetest.SmallLogs
-		tune.Store = func(dir string, st store.Store) store.Store {
+		tune.Store = func(dir, _ string, st store.Store) store.Store {
 			return unsyncedStore{st, func() bool {
 				if slow.Load() == dir {
 					time.Sleep(3 * time.Second)

@@ -121,7 +121,7 @@ func TestFastPartFails(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		var broken atomic.Value // the data directory whose fast part fails its next sync
 		tune := nodetest.SmallLogs
-		tune.Store = func(dir string, st store.Store) store.Store {
+		tune.Store = func(dir, _ string, st store.Store) store.Store {
 			return unflushedStore{st, func() error {
 				if !broken.CompareAndSwap(dir, "") {
 					return nil

@@ -58,7 +58,7 @@ func TestOnlyReadsWaitForLargeDisk(t *testing.T) {
 		disks := &diskSwitch{heldRead: make(chan struct{}, 1)}
 		defer disks.resume()
 		tune := nodetest.SmallLogs
-		tune.Store = func(_ string, st store.Store) store.Store { return stoppableStore{st, disks} }
+		tune.Store = func(_, _ string, st store.Store) store.Store { return stoppableStore{st, disks} }
 		c := nodetest.New(t, nodetest.Options{Fast: true, Tuning: tune})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		c.AwaitInSync(3)

@@ -28,7 +28,7 @@ func TestReplicaNewerThanSavedState(t *testing.T) {
 		var restarted atomic.Bool
 		var opens atomic.Int32
 		tuning := nodetest.SmallLogs
-		tuning.Store = func(_ string, inner store.Store) store.Store {
+		tuning.Store = func(_, _ string, inner store.Store) store.Store {
 			if !restarted.Load() {
 				return inner
 			}

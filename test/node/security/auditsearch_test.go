@@ -46,7 +46,7 @@ func TestAuditSearchWithSlowWriter(t *testing.T) {
 		var held atomic.Bool
 		defer held.Store(false)
 		tuning := nodetest.SmallLogs
-		tuning.Store = func(_ string, st store.Store) store.Store { return heldTrailStore{st, &held} }
+		tuning.Store = func(_, _ string, st store.Store) store.Store { return heldTrailStore{st, &held} }
 		options := nodetest.Options{Roles: nodetest.OneDataNode, Tuning: tuning, Exports: hostileExports}
 		c := nodetest.NewWithVolume(t, options)
 

@@ -1,6 +1,7 @@
-package node
+package diskadmin
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,7 +14,9 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/shell"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/disk"
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/storage/datadir"
 )
@@ -21,13 +24,13 @@ import (
 // A machine's owner offers a disk to the API by mounting an empty file system in disklist.MountDir,
 // or where the configuration file has a disk, and giving it to the node's user.
 
-// available lists the offered directories. It takes no lock, because a dead disk may hang.
-func (a *diskAdmin) available() (api.AvailableDisks, error) {
-	configured := a.settings.Load()
-	result := api.AvailableDisks{Directory: disklist.MountDir(configured.Data), Candidates: []api.DiskCandidate{}}
+// Available implements api.OpAvailableDisks. It takes no lock, because a dead disk may hang.
+func (a *Admin) Available(ctx context.Context, _ api.None) (api.AvailableDisks, error) {
+	configured := a.cfg.Settings.Load()
+	result := api.AvailableDisks{Directory: disklist.MountDir(configured.Data)}
 	entries, err := os.ReadDir(result.Directory)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return result, diskConflict("%v: it must be a directory of root with the mode 0755", err)
+		return result, conflict("%v: it must be a directory of root with the mode 0755", err)
 	}
 
 	onlyFor := map[string]string{} // by path
@@ -39,44 +42,49 @@ func (a *diskAdmin) available() (api.AvailableDisks, error) {
 			onlyFor[filepath.Join(result.Directory, entry.Name())] = ""
 		}
 	}
-	for _, device := range a.replicas.disks.devices() {
-		path := filepath.Clean(device.dir.Path)
-		onlyFor[path] = device.name
-		if device.failed() == nil {
+	for _, device := range a.cfg.Disks.All() {
+		path := filepath.Clean(device.Dir.Path)
+		onlyFor[path] = device.Name
+		if device.InUse() {
 			delete(onlyFor, path)
 		}
 	}
 
-	for _, path := range slices.Sorted(maps.Keys(onlyFor)) {
-		candidate := a.examine(path)
+	result.Candidates = wait.Each(slices.Sorted(maps.Keys(onlyFor)), func(path string) api.DiskCandidate {
+		candidate := a.examineInTime(ctx, path)
 		candidate.OnlyFor = onlyFor[path]
-		result.Candidates = append(result.Candidates, candidate)
-	}
+		return candidate
+	})
 	return result, nil
 }
 
+// examineInTime is like examine, but gives up on a disk that hangs.
+func (a *Admin) examineInTime(ctx context.Context, path string) api.DiskCandidate {
+	found, err := disk.InTime(ctx, path, func() api.DiskCandidate { return a.examine(path) })
+	if err != nil {
+		return api.DiskCandidate{Path: path, Problem: err.Error()}
+	}
+	return found
+}
+
 // examine describes an offered directory, and changes nothing in it.
-func (a *diskAdmin) examine(path string) api.DiskCandidate {
-	disk := newDisk(path, path, a.settings.Load(), a.tuning, a.replicas.log)
-	name, markErr := disk.dir.MarkedName(a.replicas.disks.owner())
+func (a *Admin) examine(path string) api.DiskCandidate {
+	offered := a.cfg.Disks.Candidate(path, path, a.cfg.Settings.Load())
+	name, markErr := offered.Dir().MarkedName(a.cfg.Disks.Owner())
 	candidate := api.DiskCandidate{Path: path, Disk: name}
 	isNew := name == ""
 
-	mounted := isMountPoint
-	if a.tuning.IsMountPoint != nil {
-		mounted = a.tuning.IsMountPoint
-	}
-	if isNew && !mounted(path) {
+	if isNew && !a.cfg.IsMountPoint(path) {
 		candidate.Problem = fmt.Sprintf("no working file system is mounted on %s: mount the disk there or, "+
 			"for a plain directory, use `holdfast node disk` on the node", path)
 		return candidate
 	}
-	candidate.FreeBytes, candidate.TotalBytes, _ = disk.space.Space() // zero stands for unknown
+	candidate.FreeBytes, candidate.TotalBytes, _ = offered.Space() // zero stands for unknown
 
 	// Advice to hand over a disk must not precede the news that it has someone's files.
 	problem := markErr
 	if isNew && problem == nil {
-		problem = disk.dir.CheckUnused()
+		problem = offered.Dir().CheckUnused()
 	}
 	if problem == nil {
 		problem = unix.Access(path, unix.R_OK|unix.W_OK|unix.X_OK)
@@ -148,12 +156,12 @@ func mountsBeforeNode(fstab, path string) bool {
 
 // checkNoAdoption refuses to give up a disk that may have users' files which are in no volume. Only
 // root can tell for certain.
-func checkNoAdoption(disk *dataDisk) error {
-	work := disk.dir.Join(datadir.Adopted)
+func checkNoAdoption(one *disk.Disk) error {
+	work := one.Dir.Join(datadir.Adopted)
 	entries, err := os.ReadDir(work)
 	if len(entries) > 0 || errors.Is(err, os.ErrPermission) {
-		return diskConflict("%s may have files from an interrupted adoption, which only root can see: "+
-			"run `holdfast node disk remove %s` on the node", work, disk.name)
+		return conflict("%s may have files from an interrupted adoption, which only root can see: "+
+			"run `holdfast node disk remove %s` on the node", work, one.Name)
 	}
 	return nil
 }

@@ -1,0 +1,303 @@
+package replicas
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/node/disk"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/ledger"
+)
+
+// keepReason explains why the files of an unassigned replica are kept, and names their volume if
+// known. If mayBeLast is set, the files are kept regardless of their contents, because they may be
+// the only remaining copy.
+type keepReason struct {
+	volume, why string
+	mayBeLast   bool
+}
+
+// keepsFiles reports whether there is a reason. With the zero keepReason, files are deleted.
+func (k keepReason) keepsFiles() bool { return k.why != "" }
+
+// whyKept returns the reason, if any, to keep a node's files when the node leaves a Raft group. vol
+// is the group's volume, or nil if the volume no longer exists.
+func whyKept(state *cluster.State, vol *cluster.Volume, group uint32, node uint64) keepReason {
+	if next := state.RecoveredFrom(group); next != nil {
+		return keepReason{volume: next.Spec.Name, why: "the volume was recovered without it"}
+	}
+	if slices.Contains(state.Abandoned, group) {
+		return keepReason{why: "the volume was abandoned along with the lost nodes", mayBeLast: true}
+	}
+	if vol != nil && slices.Contains(vol.Rebuild, node) && !vol.Discard {
+		return keepReason{volume: vol.Spec.Name, why: "it was rebuilt"}
+	}
+	return keepReason{}
+}
+
+// keepReason returns the reason, if any, to keep the files of this replica, which is unassigned.
+func (r *replica) keepReason() keepReason {
+	kept := whyKept(r.seen.state, r.vol, r.id, r.manager.self())
+	if r.wasEmpty && !kept.mayBeLast {
+		return keepReason{} // an empty or incomplete copy is not worth keeping
+	}
+	return kept
+}
+
+// discard implements stepDiscard, and reports whether the replica is gone.
+func (r *replica) discard() bool {
+	home, err := r.manager.cfg.Disks.Find(r.diskName())
+	if err != nil {
+		return false // it has just been removed
+	}
+
+	err = r.manager.dispose(home, r.id, r.keepReason())
+	if err != nil && r.discardErr == nil {
+		r.log.Error("failed to discard a replica; retrying", "err", err)
+	}
+	r.discardErr = err
+	if err != nil {
+		containDiskError(home, err)
+		return false
+	}
+	return r.forget()
+}
+
+// undeletedError is the failure to delete a directory, which an administrator may then delete.
+type undeletedError struct {
+	dir string
+	err error
+}
+
+func (e *undeletedError) Error() string { return fmt.Sprintf("delete %s: %v", e.dir, e.err) }
+func (e *undeletedError) Unwrap() error { return e.err }
+
+// forget implements stepForget, and reports whether the ledger's entry is gone.
+func (r *replica) forget() bool {
+	m := r.manager
+	if err := m.changeLedger(func() error { return m.cfg.Ledger.Remove(uint64(r.id)) }); err != nil {
+		r.log.Error("failed to forget a replica; retrying", "err", err)
+		containDiskError(m.cfg.Disks.Data(), err)
+		return false
+	}
+
+	// Another generation of the replica inherits nothing from this one.
+	r.phase = closed
+	r.err = nil
+	r.wasEmpty = false
+	r.retry = moveRetry{}
+	return true
+}
+
+// dispose takes the directory of a closed replica out of datadir.Volumes. If an administrator has
+// asked for its release, it is released. Otherwise it is set aside if there is a reason to keep it,
+// and else moved to the trash.
+func (m *Manager) dispose(home *disk.Disk, id uint32, kept keepReason) error {
+	defer m.survey.hold()()
+	defer home.Await()()
+	use, err := home.Acquire()
+	if err != nil {
+		return err
+	}
+	defer use.Release()
+
+	dir, name, err := home.Dir.FindVolume(id)
+	if err != nil {
+		return err
+	}
+	if dir == "" {
+		// An earlier attempt may have moved the directory without making that durable.
+		return syncVolumes(home)
+	}
+
+	released, err := home.Dir.ReleaseIfMarked(dir)
+	switch {
+	case err != nil || released:
+	case kept.keepsFiles():
+		err = m.setAside(home, dir, cmp.Or(kept.volume, name), kept.why)
+	default:
+		// The fast part goes first, because only dir says where it is.
+		m.discardFastPart(dir)
+		defer home.DoChoresSoon()
+		if err := home.Dir.Discard(dir); err != nil {
+			return &undeletedError{dir: dir, err: err}
+		}
+	}
+	if err != nil {
+		return err
+	}
+
+	m.cfg.Log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
+	return nil
+}
+
+// syncVolumes makes the absence of a replica's directory durable. It returns an error if the
+// directory is absent only because the disk is.
+func syncVolumes(home *disk.Disk) error {
+	err := home.Dir.Files().SyncDir(home.Dir.Join(datadir.Volumes))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+
+	use, err := home.Acquire()
+	if err != nil {
+		return err
+	}
+	use.Release()
+	return nil
+}
+
+// discardFastPart moves the fast part of the replica in dir to the trash. If that is impossible
+// now, the part stays, and is reported as unused when its disk is back.
+func (m *Manager) discardFastPart(dir string) {
+	part, err := fastpart.Path(dir)
+	if err != nil || part == "" {
+		return
+	}
+	fast := m.cfg.Disks.Holding(fastpart.DiskOf(part))
+	defer fast.Await()()
+	use, err := fast.Acquire()
+	if err != nil {
+		return
+	}
+	defer use.Release()
+
+	if err := fast.Dir.Discard(part); err != nil {
+		fast.Dir.Log.Warn("failed to delete the fast part of a copy", "directory", part, "err", err)
+	}
+	fast.DoChoresSoon()
+}
+
+// setAside keeps the directory of a replica that is no longer used, and reports its location.
+// volume is the volume's name, and why is the clause that follows "because" in the event.
+func (m *Manager) setAside(home *disk.Disk, dir, volume, why string) error {
+	keptDir, err := home.Dir.MoveToKept(dir, m.cfg.Clock.Now())
+	if err != nil {
+		return err
+	}
+
+	m.cfg.Log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed",
+		"volume", volume, "directory", keptDir, "why", why)
+
+	howToRead := fmt.Sprintf("Run `holdfast backup run %s --repository DIR --kept %s` on that node to back it up",
+		volume, filepath.Base(keptDir))
+	if m.lacksFastPart(keptDir) {
+		howToRead = "It cannot be read without its fast part, which is missing"
+	}
+	node := m.cfg.Identity.Name
+	m.cfg.RecordEvent(event.Event{
+		Kind: event.Member, Volume: volume, Node: node,
+		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. %s; "+
+			"delete the directory once `holdfast volume check %s` has passed and no file is missing",
+			node, keptDir, why, howToRead, volume),
+	})
+	return nil
+}
+
+// dropLeftover implements stepDropLeftover. The work is done in the background, because the other
+// disk must not hold up a replica that has left it.
+func (r *replica) dropLeftover() {
+	m := r.manager
+	entry, _ := m.cfg.Ledger.Get(uint64(r.id))
+	if entry.Leftover == nil {
+		return
+	}
+	name := *entry.Leftover
+	other := m.cfg.Disks.Named(name)
+
+	// A replica that has never opened on its new disk may be in a worse state than its leftover.
+	var kept keepReason
+	if r.member == nil {
+		kept = r.keepReason()
+	}
+
+	log := r.log
+	r.inBackground(name, func() (done bool) {
+		err := m.disposeOfLeftover(other, r.id, kept)
+		if err == nil {
+			err = m.editLedger(r.id, func(entry *ledger.Entry) {
+				if entry.Leftover != nil && *entry.Leftover == name {
+					entry.Leftover = nil
+				}
+			})
+		}
+		if err != nil {
+			log.Warn("failed to delete the files that a move has left; retrying", "err", err)
+			return false
+		}
+
+		m.cfg.Cluster.Changes.Signal() // the move can be reported now
+		return true
+	})
+}
+
+// disposeOfLeftover removes a replica's second directory from a disk, which is nil if it is no
+// longer configured. Any fast part stays, because both directories name the same.
+func (m *Manager) disposeOfLeftover(other *disk.Disk, id uint32, kept keepReason) error {
+	if other == nil {
+		return nil
+	}
+	defer m.survey.hold()()
+	defer other.Await()()
+	use, err := other.Acquire()
+	if err != nil {
+		return err
+	}
+	defer use.Release()
+
+	dir, name, err := other.Dir.FindVolume(id)
+	switch {
+	case err != nil:
+		return err
+	case dir == "":
+		return syncVolumes(other)
+	case kept.keepsFiles():
+		return m.setAside(other, dir, cmp.Or(kept.volume, name), kept.why)
+	}
+
+	defer other.DoChoresSoon()
+	return other.Dir.Discard(dir)
+}
+
+// containDiskError handles an error of a step that will be tried again. It frees space for that if
+// the disk is full, and takes a broken disk out of use.
+func containDiskError(failing *disk.Disk, err error) {
+	if capacity.IsFull(err) {
+		_, err = failing.Space.DropBallast()
+	}
+	if disk.IsBreakage(err) {
+		failing.Fail(err)
+	}
+}
+
+// editLedger changes a replica's entry.
+func (m *Manager) editLedger(id uint32, edit func(*ledger.Entry)) error {
+	return m.changeLedger(func() error { return m.cfg.Ledger.Edit(uint64(id), edit) })
+}
+
+// changeLedger makes a change that leads to free space, as moving or discarding a replica does. It
+// may therefore use the ballast of a full data directory.
+func (m *Manager) changeLedger(change func() error) error {
+	err := change()
+	if !capacity.IsFull(err) {
+		return err
+	}
+
+	space := &m.cfg.Disks.Data().Space
+	hadBallast, err := space.DropBallast()
+	if err == nil && !hadBallast {
+		err = space.DropStartBallast()
+	}
+	if err != nil {
+		return err
+	}
+	return change()
+}
