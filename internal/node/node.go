@@ -165,8 +165,8 @@ type Tuning struct {
 	ClusterSegmentBytes int64
 	// Store wraps the store of each volume replica on the disk at data.
 	Store func(data, volume string, st store.Store) store.Store
-	// Log wraps the log of each volume replica.
-	Log func(durable.Log) durable.Log
+	// Log wraps the log of each volume replica, whose directory is dir.
+	Log func(dir string, log durable.Log) durable.Log
 	// ClusterLog wraps the cluster's own log.
 	ClusterLog func(durable.Log) durable.Log
 	// BeforeTick is called when a Raft tick is due, and blocks while the node is to be paused.

@@ -76,7 +76,7 @@ type diskHost struct {
 func (h diskHost) Trash(dir, name string) error { return h.disk.Dir.ToTrash(dir, name) }
 
 // NewReplica creates this node's member of a volume's Raft group, and records it in the ledger.
-func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
+func (h diskHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	node := h.node
 	_, known := node.ledger.Get(uint64(vol.ID))
 	cfg.ID = vol.MemberID(node.id.Node)
@@ -88,7 +88,7 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	cfg.Ticks = &node.ticks
 	cfg.Name = func(member transport.MemberID) string { return node.nodeName(member.Node()) }
 	if wrap := node.tuning.Log; wrap != nil {
-		cfg.Log = wrap(cfg.Log)
+		cfg.Log = wrap(h.disk.Dir.Volume(vol.Spec.Name, vol.ID), cfg.Log)
 	}
 	cfg.Log = node.usage.TimeLog(cfg.Log)
 
@@ -103,7 +103,7 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	entry := ledger.Entry{
 		Since:      node.cluster.Applied(),
 		Generation: vol.Generations[node.id.Node],
-		Disk:       node.replicas.DiskOf(vol),
+		Disk:       h.disk.Name,
 	}
 	if err := node.ledger.Add(uint64(vol.ID), entry); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)

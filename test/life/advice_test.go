@@ -2,8 +2,6 @@ package life
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -222,12 +220,14 @@ func (a *advisor) repair(m *machine, action api.Action) {
 		a.stop(m)
 	case api.ActionCheckDisk:
 		m.SystemDisk.Release()
+		a.repairDrives(m)
 	case api.ActionFreeSpace:
 		m.Disk.Resize(0)
+		a.emptyDrives(m)
 	case api.ActionSetClock:
 		m.Machine.SetSkew(0)
 	case api.ActionDeleteKept:
-		a.site.Must(os.RemoveAll(filepath.Join(m.Dir, "kept")))
+		a.deleteKept(m)
 	}
 }
 
@@ -243,6 +243,7 @@ func (a *advisor) finishStart(m *machine) {
 	})
 	if err != nil {
 		m.SystemDisk.Release()
+		m.Drives.ReleaseAll()
 	}
 }
 

@@ -263,6 +263,8 @@ func endFaults(t *turn) {
 	t.say("# the disks and the links of node %s work again", m.Name)
 	m.SystemDisk.Release()
 	m.Disk.Resize(0)
+	t.repairDrives(m)
+	t.emptyDrives(m)
 	for _, other := range t.machines {
 		t.setLink(m, other, platformtest.Normal)
 	}

@@ -127,7 +127,7 @@ func (t *turn) settle(status *api.Status) {
 	// The machines that the status does not list have left, or have never been admitted.
 	for _, m := range slices.Clone(t.machines) {
 		// A disk that hangs or is nearly full only shows when something is written to it.
-		m.troubled = m.SystemDisk.Hangs() || m.Disk.Limited()
+		m.troubled = m.SystemDisk.Hangs() || m.Disk.Limited() || t.hasLimitedDrive(m)
 		m.leaving = false
 		if status.NodeNamed(m.Name) == nil {
 			t.discard(m)

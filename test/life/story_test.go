@@ -25,11 +25,13 @@ type action struct {
 	do func(*turn)
 }
 
+func (a action) is(other action) bool { return a.name == other.name }
+
 // allActions returns everything that can happen in a story.
 func allActions() []action {
 	return slices.Concat(
 		volumeActions, snapshotActions, backupActions, accessActions, nodeActions, clientActions, spaceActions,
-		faults, checks)
+		diskActions, faults, checks)
 }
 
 // actionNamed returns the action with the given name, which must exist.
@@ -58,6 +60,8 @@ type layout struct {
 	copies int
 	// version is the cluster version, or 0 for the newest.
 	version uint32
+	// drives means that each data node has named disks; see installDrives.
+	drives bool
 }
 
 var (
@@ -95,12 +99,14 @@ func newStory(seed uint64) story {
 		upgraded,
 	}
 	plan := story{seed: seed, layout: pick(rng, layouts)}
+	plan.layout.drives = rng.IntN(2) == 0
 
 	// Each story uses only some of the actions, so that those meet each other often ("Swarm
 	// Testing", Groce et al., 2012).
 	var urn []action
 	for _, candidate := range allActions() {
-		if rng.IntN(2) == 0 {
+		applies := plan.layout.drives || !slices.ContainsFunc(diskActions, candidate.is)
+		if rng.IntN(2) == 0 && applies {
 			urn = append(urn, slices.Repeat([]action{candidate}, candidate.weight)...)
 		}
 	}

@@ -50,6 +50,9 @@ func createVolume(t *turn) {
 		"volume", "create", name, "--address", ip + "/24", "--copies", strconv.Itoa(t.layout.copies),
 		"--reserve", "64MiB", "--export", "/data", "--mode", "1777",
 	}
+	if t.layout.drives {
+		args = append(args, "--disk", pick(t.rng, []string{bigDisk, bigDisk, smallDisk, ""}))
+	}
 	if t.holdfast(append(args, clientFlags(readWrite)...)...).ok {
 		t.volumes = append(t.volumes, &volume{
 			name:    name,

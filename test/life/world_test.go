@@ -39,6 +39,7 @@ type world struct {
 	mu wait.Mutex
 	// machines omits those that are known to have left the cluster.
 	machines    []*machine
+	bays        map[*nodetest.Node][]*bay
 	volumes     []*volume
 	credentials []*credential
 	mirror      *mirror // nil until there is a second cluster
@@ -70,12 +71,18 @@ func newWorld(test *recorder, shape layout) *world {
 
 	tuning := nodetest.SmallLogs
 	tuning.IsMountPoint = func(string) bool { return true }
-	site := nodetest.New(test, nodetest.Options{Roles: shape.roles, Version: shape.version, Tuning: tuning})
+	options := nodetest.Options{Roles: shape.roles, Version: shape.version, Tuning: tuning}
+	bays := map[*nodetest.Node][]*bay{}
+	if shape.drives {
+		options.Prepare = func(n *nodetest.Node) { bays[n] = installDrives(n) }
+	}
+	site := nodetest.New(test, options)
 
 	w := &world{
 		test:    test,
 		layout:  shape,
 		site:    site,
+		bays:    bays,
 		guest:   site.NewMachine(guestHost),
 		began:   time.Now(),
 		claimed: map[string]bool{},
@@ -131,10 +138,17 @@ func (w *world) take(next step) {
 // setUp gives a new cluster its first volume, with all that most steps need.
 func setUp(t *turn) {
 	t.say("# %s", t.layout.name)
+	if t.layout.drives {
+		t.say("# each has the disk %q with a fast part, and the disk %q", bigDisk, smallDisk)
+	}
 	t.calm = true
 	t.site.AwaitAllRespond()
 	if t.isPair() {
 		t.installFencing()
+	}
+
+	if t.layout.drives {
+		t.sleep(time.Second) // until the nodes have reported their disks
 	}
 
 	createVolume(t)

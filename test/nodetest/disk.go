@@ -164,13 +164,16 @@ func memoryHasRoom() bool {
 const crashedSuffix = ".crashed"
 
 // save copies each directory, as a crash would leave it, to its name with crashedSuffix. It first
-// lets all other goroutines block, so that no file changes meanwhile. The lock is needed because
-// synctest.Wait allows only one caller at a time.
-func (c *Cluster) save(dirs []string) {
+// lets all other goroutines block, so that no file changes meanwhile, and calls crash. The lock is
+// needed because synctest.Wait allows only one caller at a time.
+func (c *Cluster) save(dirs []string, crash func() error) {
 	c.exiting.Lock()
 	defer c.exiting.Unlock()
 
 	synctest.Wait()
+	if err := crash(); err != nil {
+		c.T.Error(err)
+	}
 	for _, dir := range dirs {
 		if err := CopyDir(dir, dir+crashedSuffix); err != nil {
 			c.T.Error(err)

@@ -27,6 +27,7 @@ import (
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/store"
 )
 
 // Node is one member of a cluster.
@@ -43,6 +44,8 @@ type Node struct {
 	Disk    Disk
 	// SystemDisk holds the cluster's own log, as if the volumes were on other disks.
 	SystemDisk SystemDisk
+	// Drives has the machine's other disks. It has no effect in real time.
+	Drives Drives
 	// Resources has no effect with Options.Program.
 	Resources Resources
 
@@ -66,8 +69,10 @@ type run struct {
 	pid     atomic.Int64 // only with Options.Program
 	cancel  context.CancelFunc
 	kill    chan error
-	done    chan struct{}
-	err     error // valid once done is closed
+	// powerCut is set before a kill that stands for a loss of power.
+	powerCut bool
+	done     chan struct{}
+	err      error // valid once done is closed
 }
 
 // NewNode creates a node that belongs to no cluster.
@@ -194,14 +199,15 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 		// A total of 0 inodes stands for a file system without a limit.
 		tuning.Files = func(string) (free, total uint64) { return 0, 0 }
 		if tuning.Space == nil {
-			tuning.Space = n.Disk.Space
+			tuning.Space = n.space
 		}
 	}
 
+	drives := access{drives: &n.Drives, ended: make(chan struct{})}
 	if current.process != nil {
 		tuning.BeforeTick = current.process.AwaitRunning
 		tuning.ClusterLog = func(log durable.Log) durable.Log { return hangingLog{Log: log, disk: &n.SystemDisk} }
-		tuning.Log = func(log durable.Log) durable.Log { return slowLog{Log: log, disk: &n.Disk} }
+		n.connectDrives(&tuning, drives)
 	}
 
 	// Goroutines cannot be killed. A crashed node is therefore closed, and its files are then put
@@ -222,8 +228,9 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 		current.process.Kill()
 		if !n.discardFiles.Load() {
 			saved = n.writableDirs()
-			n.cluster.save(saved)
+			n.cluster.save(saved, func() error { return n.crashDrives(current.powerCut) })
 		}
+		close(drives.ended)
 		n.SystemDisk.Release()
 	}
 	defer func() { n.cluster.restore(saved) }()
@@ -232,10 +239,49 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	return node.Run(ctx, local, "test", logger, tuning)
 }
 
+// space implements node.Tuning.Space.
+func (n *Node) space(dir string) (free, total uint64, err error) {
+	if drive := n.Drives.At(dir); drive != nil {
+		return drive.Space(dir)
+	}
+	return n.Disk.Space(dir)
+}
+
+// connectDrives puts the node's files on its simulated disks.
+func (n *Node) connectDrives(tuning *node.Tuning, drives access) {
+	tuning.FS = driveFS{inner: cmp.Or(tuning.FS, datadir.OS()), access: drives}
+	tuning.Log = func(dir string, log durable.Log) durable.Log {
+		return drives.wrapLog(dir, slowLog{Log: log, disk: &n.Disk})
+	}
+
+	// Without a drive, the store stays as it is.
+	wrap := tuning.Store
+	tuning.Store = func(dir, volume string, inner store.Store) store.Store {
+		if wrap == nil {
+			return drives.wrapStore(dir, inner)
+		}
+		return wrap(dir, volume, drives.wrapStore(dir, inner))
+	}
+}
+
+// crashDrives settles what a process has not flushed: a power cut loses it, and otherwise the
+// kernel writes it.
+func (n *Node) crashDrives(powerCut bool) error {
+	if powerCut {
+		return n.Drives.loseUnflushed("" /* anywhere */)
+	}
+	n.Drives.flush(func(*unflushed) bool { return true })
+	return nil
+}
+
 // writableDirs returns the directories in which the node may change files. They include the disks
 // that can be added while it runs.
 func (n *Node) writableDirs() []string {
 	dirs := maps.Clone(n.usedDirs)
+
+	for _, drive := range n.Drives.list() {
+		dirs[drive.Dir()] = true
+	}
 
 	mountDir := disklist.MountDir(n.Dir)
 	mounted, _ := os.ReadDir(mountDir) // most nodes have none
@@ -250,6 +296,7 @@ func (n *Node) writableDirs() []string {
 // Terminate asks a node to stop, as SIGTERM does.
 func (n *Node) Terminate() {
 	n.SystemDisk.Release()
+	n.Drives.ReleaseAll()
 	n.run.cancel()
 }
 
@@ -296,11 +343,15 @@ func (c *Cluster) Kill(nodes ...*Node) {
 	c.crash(nodes, func(*Node) {})
 }
 
-// PowerOff is like Kill, but the machines fall silent, and have rebooted at the next Start. Writes
-// that were not synced survive; losing them is the job of test/sim.
+// PowerOff is like Kill, but the machines fall silent, and have rebooted at the next Start. They
+// lose the renames that they have not synced, and such file data on their Drives. Losing the rest
+// is the job of test/sim.
 func (c *Cluster) PowerOff(nodes ...*Node) {
 	c.T.Helper()
-	c.crash(nodes, func(n *Node) { n.Machine.PowerOff() })
+	c.crash(nodes, func(n *Node) {
+		n.run.powerCut = true
+		n.Machine.PowerOff()
+	})
 }
 
 // crash kills the running ones among the nodes, and then waits for their end. It calls beforeKill

@@ -243,33 +243,59 @@ func diskHangs(status *view, found func(finding)) {
 
 // hangingDisks finds the alerts for diskHangs, without regard to the nodes' roles.
 var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) finding {
+	device := "the disk"
+	if fault.Setting != "" {
+		device = describeDisk(fault.Setting)
+	}
+
 	return finding{
-		Text: "the disk of node " + fault.Node + " is not responding (a write was issued " +
+		Text: device + " of node " + fault.Node + " is not responding (a write was issued " +
 			formatDuration(fault.For) + " ago)",
 		Remedy: checkDisk("Check the disk and the kernel log (`dmesg`) on that node", fault.Node),
 	}
 })
 
-// diskFailed reports named disks that have failed or are missing.
+// describeDisk names a disk. A directory that holds only fast parts has no name but its path.
+func describeDisk(name string) string {
+	if strings.HasPrefix(name, "/") {
+		return "the fast part " + name
+	}
+	return "disk " + name
+}
+
+// diskFailed reports the named disks and the fast parts that a node cannot use.
 var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) finding {
-	// A directory that holds only fast parts has no name but its path.
-	device := "disk " + fault.Setting
-	if strings.HasPrefix(fault.Setting, "/") {
-		device = "the fast part " + fault.Setting
+	replace := "If the disk is dead, mount an empty one and run `holdfast node disk replace " + fault.Setting + "`"
+	addAgain := holdfast("node", "disk", "add", fault.Setting).on(fault.Node)
+	alert := finding{
+		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
+		Detail: fault.Detail + ". " + replace,
 	}
 
-	return finding{
-		Text: device + " of node " + fault.Node +
-			" has failed or is missing, so any copies on it are stopped",
-		Cause: api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
-		Remedy: join(
-			checkDisk("Mount or repair the disk", fault.Node),
-			run(", and run ", holdfast("node", "disk", "add", fault.Setting).on(fault.Node)),
+	// The node takes up a disk by itself, unless it has failed or the node's release is older.
+	var problem string
+	switch fault.Disk {
+	case api.DiskAbsent:
+		problem = "is missing"
+		alert.Remedy = join(
+			checkDisk("Mount the disk", fault.Node),
+			run(". If the node does not use it then, run ", addAgain).when(api.IfPersists),
 			prose(" there"),
-		),
-		Detail: fault.Detail + ". If the disk is dead, mount an empty one and run `holdfast node disk replace " +
-			fault.Setting + "`",
+		)
+	case api.DiskForeign:
+		problem = "has something else in its place"
+		alert.Remedy = checkDisk("Check what is mounted there (`findmnt`), and mount the right disk", fault.Node)
+	case api.DiskHung:
+		problem = "is not responding"
+		alert.Remedy = checkDisk("Check the disk and the kernel log (`dmesg`) on that node", fault.Node)
+	default:
+		problem = "has failed or is missing"
+		alert.Remedy = join(checkDisk("Mount or repair the disk", fault.Node), run(", and run ", addAgain), prose(" there"))
 	}
+
+	alert.Text = describeDisk(fault.Setting) + " of node " + fault.Node + " " + problem +
+		", so any copies on it are stopped"
+	return alert
 })
 
 // noLink reports a broken link between two nodes that are both up. An unresponsive node has its

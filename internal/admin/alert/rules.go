@@ -409,7 +409,8 @@ var rules = []Rule{
 		Message: "disk Y of node X has failed or is missing",
 		Meaning: "a named disk or a fast part refused a write, is not mounted, or is not the disk that the node " +
 			"used before. The node's other disks are not affected",
-		Action: "check the mount and the kernel log (`dmesg`), then run `holdfast node disk add Y` there, " +
+		Action: "check the mount and the kernel log (`dmesg`). The node uses a missing disk as soon as it is " +
+			"mounted. After a failure, run `holdfast node disk add Y` there, " +
 			"or [replace the disk](../how-to/replace-a-dead-disk.md)",
 	},
 	{

@@ -190,7 +190,7 @@ func TestDiskAPIKeepsLockedSnapshots(t *testing.T) {
 		changeDisk(f, "a", replace, "has locks until")
 
 		f.Must(os.Rename(mark+".hidden", mark))
-		changeDisk(f, "a", api.DiskRequest{Action: api.DiskAdd, Name: "big"}, "catch up")
 		f.MustRead(mounted, "f", []byte("data"))
+		changeDisk(f, "a", api.DiskRequest{Action: api.DiskAdd, Name: "big"}, "nothing changes")
 	})
 }

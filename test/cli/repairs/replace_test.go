@@ -1,6 +1,7 @@
 package repairs
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -173,10 +174,12 @@ func TestTooSmallReplacements(t *testing.T) {
 		expect(f, "a", cli.ExitOK, "", fmt.Sprintf("volume set v --reserve %dMiB --force", reserveMiB))
 		expect(f, "a", cli.ExitFailed, "disk big of node d has", "node remove c")
 
-		// The mark shows the command that this is a mounted disk.
-		dir := diskDir(f, "c", "big")
-		f.Must(os.WriteFile(filepath.Join(dir, datadir.DiskMark), []byte("another"), 0o600))
+		// An empty disk that the node has had before. Its mark shows the command that it is mounted.
+		mark := filepath.Join(diskDir(f, "c", "big"), datadir.DiskMark)
+		text, err := os.ReadFile(mark)
+		f.Must(err, os.WriteFile(mark, append(bytes.TrimSpace(text), 'x'), 0o600))
 		f.ExpectAlert(f.Machines["a"], "disk-failed")
+		f.Must(os.RemoveAll(filepath.Join(filepath.Dir(mark), datadir.Volumes)))
 		expect(f, "c", cli.ExitFailed, "use a larger one", "node disk replace big")
 
 		expect(f, "a", cli.ExitOK, "", "node remove b --force --no-wait")

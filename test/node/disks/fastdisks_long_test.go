@@ -205,7 +205,7 @@ func TestFastPartCatchesUp(t *testing.T) {
 		tune := nodetest.SmallLogs
 		tune.RetainBytes = 128 << 20
 		tune.RetainMaxBytes = 128 << 20
-		tune.Log = func(log durable.Log) durable.Log { return queueingLog{log, &slow} }
+		tune.Log = func(_ string, log durable.Log) durable.Log { return queueingLog{log, &slow} }
 		tune.Space = func(dir string) (free, total uint64, err error) {
 			if full.Load() == dir {
 				return 48 << 20, 1 << 40, nil
