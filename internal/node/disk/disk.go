@@ -273,6 +273,20 @@ func (d *Disk) Acquire() (Use, error) {
 	return Use{Context: d.tenure.ctx, Release: sync.OnceFunc(d.release)}, nil
 }
 
+// Verify returns an *UnusableError unless the disk is in use and still mounted. A mount point
+// without its disk looks empty, so nothing may be concluded from the absence of a file until Verify
+// has succeeded afterward. It waits for the disk.
+func (d *Disk) Verify() error {
+	d.verify()
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.tenure == nil {
+		return d.unusable(d.why)
+	}
+	return nil
+}
+
 func (d *Disk) release() {
 	d.mu.Lock()
 	d.users--

@@ -146,13 +146,7 @@ func syncVolumes(home *disk.Disk) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-
-	use, err := home.Acquire()
-	if err != nil {
-		return err
-	}
-	use.Release()
-	return nil
+	return home.Verify()
 }
 
 // discardFastPart moves the fast part of the replica in dir to the trash. If that is impossible

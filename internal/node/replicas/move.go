@@ -76,6 +76,8 @@ type moveRetry struct {
 	route   route
 	due     time.Time
 	problem error
+	// restarts counts the attempts that have failed after closing the replica.
+	restarts int
 }
 
 func (m *move) hasStarted() bool { return m.prepared != nil }
@@ -205,6 +207,13 @@ func (m *move) retryDelay() time.Duration {
 	return min(max(minMoveRetry, moveRetryFactor*m.copiedFor), maxMoveRetry)
 }
 
+// restartPause returns the least pause after a number of attempts that have restarted the replica
+// in vain. Clients may notice each, so it soon becomes long.
+func restartPause(restarts int) time.Duration {
+	pauses := []time.Duration{minMoveRetry, 5 * time.Minute, maxMoveRetry}
+	return pauses[min(restarts, len(pauses))-1]
+}
+
 // retryMove implements stepRetryMove.
 func (r *replica) retryMove(err error, delay time.Duration) {
 	m := r.move
@@ -223,7 +232,7 @@ func (r *replica) retryMove(err error, delay time.Duration) {
 		next := r.manager.cfg.Clock.Now().Add(delay)
 		err = fmt.Errorf("%w; the next attempt is at %s", err, next.Format("15:04 MST"))
 	}
-	r.retry = moveRetry{route: m.route, due: time.Now().Add(delay), problem: err}
+	r.retry = moveRetry{route: m.route, due: time.Now().Add(delay), problem: err, restarts: r.retry.restarts}
 }
 
 // commitMove implements stepCommitMove.
@@ -238,8 +247,8 @@ func (r *replica) commitMove() {
 		r.phase = halted
 		r.manager.cfg.Fail(err)
 	case err != nil:
-		// Each such attempt restarts the replica, which clients may notice.
-		r.retryMove(err, maxMoveRetry)
+		r.retry.restarts++
+		r.retryMove(err, max(m.retryDelay(), restartPause(r.retry.restarts)))
 	default:
 		_, target := m.route.disks()
 		r.log.Info("moved "+m.route.subject(), "to", target.Dir.Path, "closed_for", time.Since(began))

@@ -47,6 +47,11 @@ func (p *place) isLost() bool {
 	return slices.ContainsFunc(p.uses, func(use disk.Use) bool { return use.Context.Err() != nil })
 }
 
+// isMounted reports whether both disks are still in use. It waits for them.
+func (p *place) isMounted() bool {
+	return p.disk.Verify() == nil && (p.fast == nil || p.fast.Verify() == nil)
+}
+
 // release ends the uses of the disks.
 func (p *place) release() {
 	for _, unwatch := range p.unwatch {

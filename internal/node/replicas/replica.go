@@ -384,10 +384,15 @@ func (r *replica) shutDown() error {
 		return nil
 	}
 	err := r.closeMember()
-
-	// The error of a replica that has already failed counts only if it is fatal to the node.
-	if member.Raft().Failure() == nil || r.manager.isFatal(r.place, err) {
+	if err == nil || r.manager.isFatal(r.place, err) {
 		return err
 	}
-	return nil
+
+	// What would not have stopped the running node is no failure of its shutdown.
+	r.manager.containFailure(r.place, err)
+	if member.Raft().Failure() != nil || !r.place.isMounted() {
+		r.log.Warn("failed to close a replica that has failed or lost its disk", "err", err)
+		return nil
+	}
+	return err
 }

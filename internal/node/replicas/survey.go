@@ -94,13 +94,7 @@ func fastPartsOf(home *disk.Disk) (names []string, err error) {
 			names = append(names, filepath.Base(part))
 		}
 	}
-
-	// A disk that was unmounted meanwhile has looked empty.
-	use, acquireErr := home.Acquire()
-	if acquireErr == nil {
-		use.Release()
-	}
-	return names, errors.Join(err, acquireErr)
+	return names, errors.Join(err, home.Verify())
 }
 
 // removeEmptied removes the unused fast parts whose contents an administrator has deleted, as the

@@ -175,11 +175,10 @@ func TestTooSmallReplacements(t *testing.T) {
 		expect(f, "a", cli.ExitFailed, "disk big of node d has", "node remove c")
 
 		// An empty disk that the node has had before. Its mark shows the command that it is mounted.
-		mark := filepath.Join(diskDir(f, "c", "big"), datadir.DiskMark)
-		text, err := os.ReadFile(mark)
-		f.Must(err, os.WriteFile(mark, append(bytes.TrimSpace(text), 'x'), 0o600))
+		mark, err := os.ReadFile(filepath.Join(f.Machines["c"].Dir, "disk.big.id"))
+		dir := diskDir(f, "c", "big")
+		f.Must(err, os.WriteFile(filepath.Join(dir, datadir.DiskMark), append(bytes.TrimSpace(mark), 'x'), 0o600))
 		f.ExpectAlert(f.Machines["a"], "disk-failed")
-		f.Must(os.RemoveAll(filepath.Join(filepath.Dir(mark), datadir.Volumes)))
 		expect(f, "c", cli.ExitFailed, "use a larger one", "node disk replace big")
 
 		expect(f, "a", cli.ExitOK, "", "node remove b --force --no-wait")
