@@ -50,8 +50,10 @@ func newDiskAdd(host *machine) *cobra.Command {
 		Long: `Make this node use the directory DIR as the disk NAME. Mount the disk first, and add it to
 /etc/fstab with the option nofail. An empty directory is given to the node's user.
 
-Without DIR, the node uses the directory that the disk has had. Do that after you have mounted
-or repaired a disk that had failed. Its copies then catch up.
+A new disk must be empty. If it has other files, name an empty directory on it.
+
+Without DIR, the node uses the directory that the disk has had. Do that after you have repaired a
+disk that had failed. Its copies then catch up. A disk that was only not mounted needs no command.
 
 Exit code: 0 if the node uses the disk, 3 if it does but there is a warning, 2 if the command line
 is wrong, 1 otherwise.`,
@@ -76,7 +78,7 @@ The node gets new copies of its volumes from the other nodes, and no longer acce
 For an SSD that held only fast parts, NAME is its directory.
 
 The command is refused unless other nodes serve all volumes that were on the disk, and they fit
-on the new one.
+on the new one. It never takes over a disk that has other files.
 
 Exit code: 0 if the node uses the new disk, 3 if it does but there is a warning, 2 if the command
 line is wrong, 1 otherwise.`,

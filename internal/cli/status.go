@@ -555,6 +555,17 @@ func printNodes(o *options, status api.Status) error {
 	return t.print(o.out, o.painter())
 }
 
+func diskStateCell(disk *api.DiskStatus) cell {
+	switch {
+	case disk.State == "" && disk.Failed: // an older release says no more
+		return cell{"FAILED", bad}
+	case disk.State == "", disk.State == api.DiskWorking:
+		return cell{"ok", good}
+	default:
+		return cell{strings.ToUpper(string(disk.State)), bad}
+	}
+}
+
 // printDisks lists the disks of all nodes, unless they have only their data directories.
 func printDisks(o *options, status api.Status) error {
 	isNotable := func(d api.DiskStatus) bool { return d.Name != "" || d.Fast != nil || len(d.Moves) > 0 }
@@ -565,11 +576,10 @@ func printDisks(o *options, status api.Status) error {
 
 	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "ENCRYPTED", "DIRECTORY", "VOLUMES")
 	addRow := func(node string, disk api.DiskStatus, volumes []string) {
-		state := cell{"ok", good}
+		state := diskStateCell(&disk)
 		free := humanize.IBytes(disk.FreeBytes)
 		size := humanize.IBytes(disk.TotalBytes)
 		if disk.Failed {
-			state = cell{"FAILED", bad}
 			free = "-"
 			size = "-"
 		}
@@ -623,6 +633,7 @@ func fastAsDisk(disk *api.DiskStatus) api.DiskStatus {
 		FreeBytes:  disk.Fast.FreeBytes,
 		TotalBytes: disk.Fast.TotalBytes,
 		Encrypted:  disk.Fast.Encrypted,
+		State:      disk.Fast.State,
 		Failed:     disk.Fast.Failed,
 	}
 }

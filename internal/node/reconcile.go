@@ -14,7 +14,8 @@ import (
 )
 
 // follow hands the cluster state to the parts of the node until the node stops. Nothing that it
-// calls may wait for a disk, or one that hangs would keep the old settings in force for all volumes.
+// calls may wait for a disk, or one that hangs would keep the old settings in force for all
+// volumes.
 func (n *Node) follow() {
 	for n.ctx.Err() == nil {
 		changed := n.cluster.Changes.Next()

@@ -277,7 +277,7 @@ func (d *decade) replaceDisks() {
 
 	unlucky := other(d.T, d.servers, runFreely(d.T, d.servers, d.probes))
 	mustAll(d.T, os.Remove(filepath.Join(dirs[unlucky], "disk.id")))
-	awaitText(d.T, unlucky, "(?s)2 of 3.*FAILED")
+	awaitText(d.T, unlucky, "(?s)2 of 3.*ABSENT")
 	dir, replace := d.plugDisk(unlucky, "replace")
 
 	d.degraded = true

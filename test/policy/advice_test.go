@@ -18,7 +18,7 @@ var adviceEvidence = map[string]string{
 	"admin/workflow/access.go":        "the node has no connection, and the administrator wants to replace it",
 	"admin/workflow/repair.go":        "api.NodeStatus.Gone",
 	"admin/workflow/rotation.go":      "the node has never reported to the cluster",
-	"node/diskadmin.go":               "the administrator wants to replace the data directory",
+	"node/diskadmin/checks.go":        "the administrator wants to replace the data directory",
 	"admin/workflow/snapshots.go":     "the destination of the requested clone is in the way",
 	"cli/check.go":                    "the digests of the copies",
 	"cli/forming/enter.go":            "the machine is blank, and the command checks for a majority",

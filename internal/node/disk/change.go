@@ -1,7 +1,6 @@
 package disk
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +45,10 @@ func (c Candidate) Check(ctx context.Context, intent datadir.Intent) error {
 		}
 		return err
 	})
-	return cmp.Or(err, verdict)
+	if err != nil {
+		return err
+	}
+	return verdict
 }
 
 // InTime returns the result of a look at the disk in dir, or an error if the disk hangs. A system

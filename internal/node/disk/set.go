@@ -274,8 +274,8 @@ const refreshTimeout = 100 * time.Millisecond
 // Refresh probes all disks now, but waits for them only briefly.
 func (s *Set) Refresh(ctx context.Context) { s.awaitProbes(ctx, refreshTimeout) }
 
-func (s *Set) awaitProbes(ctx context.Context, patience time.Duration) {
-	wait.Each(s.All(), func(disk *Disk) bool { return disk.awaitProbe(ctx, patience) })
+func (s *Set) awaitProbes(ctx context.Context, timeout time.Duration) {
+	wait.Each(s.All(), func(disk *Disk) bool { return disk.awaitProbe(ctx, timeout) })
 }
 
 // Owner identifies this node in the marks of its disks.

@@ -270,17 +270,17 @@ func (d *Disk) Check(ctx context.Context) error {
 	return d.Err()
 }
 
-// awaitProbe asks for a new probe, and reports whether it has ended within patience. The time that
+// awaitProbe asks for a new probe, and reports whether it has ended within timeout. The time that
 // the present probe has already taken counts too, so a hung disk delays only the first caller.
-func (d *Disk) awaitProbe(ctx context.Context, patience time.Duration) bool {
+func (d *Disk) awaitProbe(ctx context.Context, timeout time.Duration) bool {
 	d.mu.Lock()
-	patience -= d.probingForLocked()
+	timeout -= d.probingForLocked()
 	d.mu.Unlock()
 
 	wanted := d.supervisor.begun.Load() + 1
 	wait.Notify(d.supervisor.probeDue)
 
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return d.supervisor.progress.Until(limited, func() bool { return d.supervisor.ended.Load() >= wanted }) == nil
 }

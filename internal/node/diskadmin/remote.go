@@ -19,8 +19,9 @@ import (
 	"holdfast/internal/node/disklist"
 )
 
-// The users of the API are not root on the machine, so they can use only what its owner has offered.
-// A forwarded request does not tell where it came from, so every such caller counts as remote.
+// The users of the API are not root on the machine, so they can use only what its owner has
+// offered. A forwarded request does not tell where it came from, so every such caller counts as
+// remote.
 
 // ChangeOffered implements api.OpChangeDisk.
 func (a *Admin) ChangeOffered(ctx context.Context, request api.DiskRequest) (none api.DiskResult, err error) {

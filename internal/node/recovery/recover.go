@@ -2,7 +2,7 @@
 // that have permanently lost their majority.
 //
 // A recovered volume gets a new Raft group that starts from the files of one replica
-// (node/adopt.go), so that no member of the former group can join it. Clients find the volume at
+// (package replicas), so that no member of the former group can join it. Clients find the volume at
 // the same address and must reopen their files, unless the replica is known to be complete. If the
 // cluster's Raft group has also lost its majority, the node first abandons all other nodes
 // (clustergroup/alone.go).

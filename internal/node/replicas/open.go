@@ -63,8 +63,8 @@ func (r *replica) open() bool {
 	return true
 }
 
-// openPatience is how long replicas wait for another one on their disk to open.
-const openPatience = 5 * time.Second
+// openTurnTimeout is how long replicas wait for another one on their disk to open.
+const openTurnTimeout = 5 * time.Second
 
 // openMember opens the replica's files, and sets its place as far as it gets.
 func (r *replica) openMember() (Member, error) {
@@ -79,7 +79,7 @@ func (r *replica) openMember() (Member, error) {
 	// Replicas open one at a time, which bounds the memory for replaying their logs, and keeps the
 	// checks for space truthful. Clients are waiting for one that was closed only to move.
 	if !r.hasJustMoved {
-		endTurn, err := m.openTurn(home).take(m.ctx, func(held time.Duration) bool { return held >= openPatience })
+		endTurn, err := m.openTurn(home).take(m.ctx, func(held time.Duration) bool { return held >= openTurnTimeout })
 		if err != nil {
 			return nil, err
 		}

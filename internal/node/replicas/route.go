@@ -206,7 +206,10 @@ func (d diskRoute) announce(ctx context.Context, m *move) error {
 			entry.Leftover = &d.target.Name
 		}
 	})
-	return cmp.Or(err, ctx.Err())
+	if err != nil {
+		return err
+	}
+	return ctx.Err()
 }
 
 // errSwitchInDoubt stops the node, which reads the outcome when it starts again.

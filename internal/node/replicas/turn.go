@@ -21,10 +21,10 @@ type turnHolder struct {
 	isStuck func(held time.Duration) bool
 }
 
-// turnPoll is how often those who wait for a turn check whether its holder is stuck.
+// turnPoll is how often a waiting replica checks whether the holder is stuck.
 const turnPoll = time.Second
 
-// take waits for the turn, and returns the function that ends it. Those who wait after the caller
+// take waits for the turn, and returns the function that ends it. Later callers
 // ask isStuck, which must not block, whether they may go on nevertheless.
 func (t *turn) take(ctx context.Context, isStuck func(held time.Duration) bool) (end func(), err error) {
 	for {

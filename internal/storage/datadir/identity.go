@@ -201,6 +201,9 @@ func (d *Dir) checkNew(claim Claim, mark, recorded string) error {
 	case mark != "" && !strings.HasPrefix(mark, claim.prefix()):
 		name, _ := d.nameIn(mark, claim.Owner)
 		return foreign("%s was this node's %s: use it as that again, or format it", d.Path, DescribeName(name))
+	case replaces && mark != "" && filepath.IsAbs(claim.Name):
+		// This is an SSD that was given up by mistake. Replicas may still refer to its fast parts.
+		return d.checkNothingAtRisk()
 	case replaces:
 		return d.CheckUnused()
 	case mark != "":

@@ -174,7 +174,7 @@ func TestTooSmallReplacements(t *testing.T) {
 		expect(f, "a", cli.ExitOK, "", fmt.Sprintf("volume set v --reserve %dMiB --force", reserveMiB))
 		expect(f, "a", cli.ExitFailed, "disk big of node d has", "node remove c")
 
-		// An empty disk that the node has had before. Its mark shows the command that it is mounted.
+		// An empty disk that the node once had. Its mark shows the command that it is mounted.
 		mark, err := os.ReadFile(filepath.Join(f.Machines["c"].Dir, "disk.big.id"))
 		dir := diskDir(f, "c", "big")
 		f.Must(err, os.WriteFile(filepath.Join(dir, datadir.DiskMark), append(bytes.TrimSpace(mark), 'x'), 0o600))

@@ -94,7 +94,8 @@ func TestInterruptions(t *testing.T) {
 
 		for _, interruption := range interruptions {
 			for step := 1; step <= steps; step++ {
-				if offset++; offset%stride != 0 {
+				offset++
+				if offset%stride != 0 {
 					continue
 				}
 				name := fmt.Sprintf("%s, %s at step %d", transition.name, interruption.name, step)

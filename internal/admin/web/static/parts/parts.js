@@ -44,6 +44,9 @@ const tones = {
     "critical",
     "problem",
     "failed",
+    "absent",
+    "foreign",
+    "hung",
     "late",
   ],
 };

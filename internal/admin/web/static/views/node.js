@@ -122,7 +122,10 @@ function Disks({ node }) {
     { heading: "Encrypted", cell: ({ encrypted }) => encrypted },
     {
       heading: "Used",
-      cell: (disk) => (disk.failed ? html`<${Badge} word="failed" />` : html`<${DiskSpace} disk=${disk} />`),
+      cell: (disk) =>
+        disk.failed || disk.state === "hung"
+          ? html`<${Badge} word=${disk.state ?? "failed"} />`
+          : html`<${DiskSpace} disk=${disk} />`,
     },
     { heading: "Forecast", cell: ({ failed, forecast }) => !failed && forecastText(forecast) },
     actionsColumn(({ name }) => `disk ${name}`, actionsOf),
