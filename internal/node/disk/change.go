@@ -122,14 +122,14 @@ func (s *Set) Remove(ctx context.Context, disk *Disk, checkEmpty func() error) e
 			return err
 		}
 	}
-	stillMounted := inUse && disk.verify() != nil
+	unmark := inUse && !disk.IsFastOnly() && disk.verify() != nil
 
 	s.mu.Lock()
 	s.replaceLocked(disk, nil /* next */)
 	s.mu.Unlock()
 
 	disk.awaitDismissed()
-	if stillMounted && !disk.IsFastOnly() {
+	if unmark {
 		disk.Dir.RemoveMark()
 	}
 	s.cfg.Changes.Signal()

@@ -133,6 +133,36 @@ func TestLateDiskIsUsed(t *testing.T) {
 	})
 }
 
+// An administrator unmounts another node's disk to format it.
+func TestBareMountPointIsNotMarked(t *testing.T) {
+	run(t, func(t *testing.T, m *machine) {
+		m.restart(func() {
+			m.must(m.set.Data().Dir.Unclaim("big"))
+			m.must(os.WriteFile(filepath.Join(m.big, datadir.DiskMark), []byte("c/2 big x"), 0o600))
+		})
+		m.expect(api.DiskForeign, "another node")
+
+		m.unmount()
+		m.expect(api.DiskAbsent, "has not been added")
+	})
+}
+
+func TestRetiredPathLeavesForeignDiskAlone(t *testing.T) {
+	run(t, func(t *testing.T, m *machine) {
+		other := m.ssd + "2"
+		m.must(os.MkdirAll(filepath.Join(other, datadir.FastParts), 0o700))
+		m.must(os.MkdirAll(filepath.Join(other, datadir.Trash, "x"), 0o700))
+		m.must(os.WriteFile(filepath.Join(other, datadir.DiskMark), []byte("c/2 (fast) x"), 0o600))
+		before := describeFiles(t, other)
+
+		retired := m.set.Holding(other)
+		time.Sleep(2 * probeInterval)
+		if retired.InUse() || describeFiles(t, other) != before {
+			t.Errorf("the node has used another node's disk: %+v", retired.Health())
+		}
+	})
+}
+
 // A mount point that is created while the node runs is about to get its disk.
 func TestLateMountPointIsNotMarked(t *testing.T) {
 	run(t, func(t *testing.T, m *machine) {

@@ -64,11 +64,9 @@ func (d *Disk) probeRegularly(ctx context.Context, intent datadir.Intent) {
 		d.probe(intent)
 		d.setProbing(time.Time{})
 
-		// A directory that turns up later may be a mount point that is about to be used, so only
-		// the disk's mark counts from then on.
-		if health := d.Health(); health.InUse || errors.Is(health.Why, datadir.ErrAbsent) {
-			intent = datadir.Resume
-		}
+		// An administrator who puts a disk right leaves its mount point bare for a while, so only
+		// the disk's mark counts from now on.
+		intent = datadir.Resume
 
 		d.supervisor.ended.Store(number)
 		d.supervisor.progress.Signal()
@@ -174,12 +172,18 @@ func (d *Disk) claim(intent datadir.Intent) (mark string, unlock func(), err err
 	return mark, unlock, err
 }
 
-// checkHasFastParts stands in for the mark of a retired directory.
+// checkHasFastParts stands in for the record of a retired directory's mark. Any mark will do that
+// is not another node's.
 func (d *Disk) checkHasFastParts() error {
 	_, err := d.Dir.Files().Stat(d.Dir.Join(datadir.FastParts))
 	if errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w: %w", datadir.ErrAbsent, err)
 	}
+	if err != nil {
+		return err
+	}
+
+	_, err = d.Dir.MarkedName(d.set.Owner())
 	return err
 }
 

@@ -92,6 +92,8 @@ func (r *replica) forget() bool {
 	// Another generation of the replica inherits nothing from this one.
 	r.phase = closed
 	r.err = nil
+	r.discardErr = nil
+	r.leftoverIsStuck.Store(false)
 	r.wasEmpty = false
 	r.retry = moveRetry{}
 	return true
@@ -157,6 +159,9 @@ func (m *Manager) discardFastPart(dir string) {
 		return
 	}
 	fast := m.cfg.Disks.Holding(fastpart.DiskOf(part))
+	if fast.Err() != nil {
+		return
+	}
 	defer fast.Await()()
 	use, err := fast.Acquire()
 	if err != nil {
@@ -216,7 +221,10 @@ func (r *replica) dropLeftover() {
 	log := r.log
 	r.inBackground(name, func() (done bool) {
 		err := m.disposeOfLeftover(other, r.id, kept)
-		if err == nil {
+		r.leftoverIsStuck.Store(err != nil)
+		if err != nil {
+			containDiskError(other, err)
+		} else {
 			err = m.editLedger(r.id, func(entry *ledger.Entry) {
 				if entry.Leftover != nil && *entry.Leftover == name {
 					entry.Leftover = nil

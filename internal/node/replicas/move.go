@@ -65,7 +65,8 @@ type move struct {
 	copiedFor time.Duration
 	err       error
 
-	copying               atomic.Bool // set before the first file is read
+	fast                  atomic.Pointer[disk.Disk] // the replica's fast part when the move started, if any
+	copying               atomic.Bool               // set before the first file is read
 	doneBytes, totalBytes atomic.Int64
 	problem               atomic.Pointer[error]  // why the last attempt has failed
 	awaited               atomic.Pointer[string] // what the move waits for, which raises no alert
@@ -152,9 +153,10 @@ func (r *replica) startMove() {
 	m := r.move
 	m.ctx, m.cancel = context.WithCancelCause(r.manager.ctx)
 	m.server = r.server()
+	m.fast.Store(r.place.fast)
 	m.prepared = make(chan struct{})
 
-	r.background.Go(func() {
+	r.manager.cfg.Go(func() {
 		defer r.wake()
 		defer close(m.prepared)
 		m.err = m.prepare()
@@ -177,7 +179,7 @@ func (r *replica) cancelMove() {
 	// replica may open there meanwhile.
 	_, target := m.route.disks()
 	if target.Name == r.diskName() {
-		r.background.Go(m.cleanUp)
+		r.manager.cfg.Go(m.cleanUp)
 		return
 	}
 	r.inBackground(target.Name, func() bool {
@@ -348,7 +350,8 @@ func (m *move) awaitMayMove() error {
 
 func (m *move) hasHungDisk() bool {
 	home, target := m.route.disks()
-	return home.Health().HungFor > 0 || target.Health().HungFor > 0
+	hangs := func(one *disk.Disk) bool { return one != nil && one.Health().HungFor > 0 }
+	return hangs(home) || hangs(target) || hangs(m.fast.Load())
 }
 
 // whyNotRestart says what the replica must wait for before closing and reopening it costs no more
@@ -408,6 +411,9 @@ func (m *move) copyInTurn() error {
 	}
 	defer endTurn()
 	defer m.used.await()()
+	if fast := m.fast.Load(); fast != nil {
+		defer fast.Await()()
+	}
 
 	began := time.Now()
 	defer func() { m.copiedFor += time.Since(began) }()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,9 +31,10 @@ type replica struct {
 
 	// seen is the cluster state on which the present step is based. vol is the volume in it, or nil
 	// if that has been deleted.
-	seen *view
-	vol  *cluster.Volume
-	log  *slog.Logger
+	seen       *view
+	vol        *cluster.Volume
+	assignment assignment
+	log        *slog.Logger
 
 	// phase is the state, except that it is closed in place of absent, which the ledger tells.
 	phase state
@@ -54,6 +54,8 @@ type replica struct {
 	wasEmpty bool
 	// discardErr is why the last attempt to discard the replica has failed.
 	discardErr error
+	// leftoverIsStuck means that the last attempt to dispose of the leftover has failed.
+	leftoverIsStuck atomic.Bool
 	// endStall ends the call of disk.Disk.Await for a member that makes no progress. It may be nil.
 	endStall func()
 
@@ -67,14 +69,14 @@ type replica struct {
 
 	// working has a channel for each disk on which background work may delete the replica's
 	// directory, by the disk's name. It is closed when that work has ended.
-	working    map[string]chan struct{}
-	background sync.WaitGroup
+	working map[string]chan struct{}
 }
 
 // report is what a replica tells others. It is never modified.
 type report struct {
-	state  state
-	member Member
+	state      state
+	assignment assignment
+	member     Member
 	// err is why the replica has failed or cannot be opened.
 	err        error
 	move       *move
@@ -203,6 +205,10 @@ func (r *replica) observe() facts {
 		f.hasLeftover = true
 		f.leftover = r.accessTo(*entry.Leftover)
 	}
+	if f.assignment == unassigned && f.leftover == ready && r.leftoverIsStuck.Load() {
+		f.leftover = unavailable // it must not keep the replica from being rebuilt
+	}
+	r.assignment = f.assignment
 
 	r.observeMember(&f)
 	r.observeMove(&f)
@@ -298,6 +304,7 @@ func (r *replica) obstacle(f facts) error {
 func (r *replica) publish(obstacle error) {
 	next := report{
 		state:      r.state(),
+		assignment: r.assignment,
 		member:     r.member,
 		err:        r.err,
 		move:       r.move,
@@ -361,7 +368,7 @@ func (r *replica) inBackground(diskName string, work func() (done bool)) {
 	ended := make(chan struct{})
 	r.working[diskName] = ended
 
-	r.background.Go(func() {
+	r.manager.cfg.Go(func() {
 		done := work()
 		if earlier != nil {
 			<-earlier
@@ -376,7 +383,6 @@ func (r *replica) inBackground(diskName string, work func() (done bool)) {
 // shutDown closes the replica of a node that is stopping.
 func (r *replica) shutDown() error {
 	<-r.ended
-	defer r.background.Wait()
 
 	r.cancelMove()
 	member := r.member

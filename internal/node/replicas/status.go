@@ -196,7 +196,7 @@ func (m *Manager) LastCopies() []api.LastCopy {
 // whyUnopened says why a replica that may well be intact is not open, and otherwise returns "". A
 // recovery must not give up such a replica.
 func (p *report) whyUnopened() string {
-	if p.state == absent || p.state == yielded {
+	if p.state == absent || p.assignment != assigned {
 		return ""
 	}
 	if p.err == nil {

@@ -215,7 +215,11 @@ func (d *Dir) checkNew(claim Claim, mark, recorded string) error {
 	case claim.Intent == Add:
 		return d.CheckUnused()
 	}
-	return absent("%s was missing when the node started, and has not been added since", d.Path)
+
+	if err := d.checkNothingAtRisk(); err != nil {
+		return err
+	}
+	return absent("%s could not be used when the node started, and has not been added since", d.Path)
 }
 
 // MarkedName returns the name under which owner has marked the disk, which for a fast part is its

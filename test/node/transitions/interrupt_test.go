@@ -3,11 +3,13 @@ package transitions
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -49,7 +51,9 @@ var interruptions = []interruption{
 			time.Sleep(hangTime / 2)
 			s.expectSettingsFollowed()
 			if drive := s.node.Drives.At(change.Path); drive != nil {
-				s.AwaitAlertAndVerdict("disk-hangs", "")
+				s.AwaitStatus(s.node, func(status *api.Status) bool {
+					return slices.ContainsFunc(status.Alerts, func(a api.Alert) bool { return a.Code == "disk-hangs" })
+				})
 				drive.Release()
 			}
 		},
