@@ -264,13 +264,16 @@ func (n *Node) connectDrives(tuning *node.Tuning, drives access) {
 	}
 }
 
-// crashDrives settles what a process has not flushed: a power cut loses it, and otherwise the
-// kernel writes it.
+// crashDrives settles what a process has not flushed: a power cut loses it. Otherwise the kernel
+// writes the file data, and the renames stay as they are.
 func (n *Node) crashDrives(powerCut bool) error {
 	if powerCut {
 		return n.Drives.loseUnflushed("" /* anywhere */)
 	}
-	n.Drives.flush(func(*unflushed) bool { return true })
+	n.Drives.flush(func(change *unflushed) bool {
+		_, isFileData := change.flushedBy.(*driveStore)
+		return isFileData
+	})
 	return nil
 }
 

@@ -159,6 +159,14 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	}
 	cfg.Vault.Follow(member.State())
 
+	// A killed process may have replaced the state without making that durable, and replicas are
+	// deleted on the evidence of the saved state.
+	if member.machine.Applied() > 0 {
+		if err := vfs.OS().SyncDir(dir); err != nil {
+			return nil, fmt.Errorf("sync its state: %w", err)
+		}
+	}
+
 	options := wal.Options{SegmentBytes: cmp.Or(cfg.SegmentBytes, segmentBytes)}
 	member.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), options)
 	if err != nil {

@@ -116,7 +116,6 @@ func (m *Manager) dispose(home *disk.Disk, id uint32, kept keepReason) error {
 		return err
 	}
 	if dir == "" {
-		// An earlier attempt may have moved the directory without making that durable.
 		return syncVolumes(home)
 	}
 
@@ -141,8 +140,9 @@ func (m *Manager) dispose(home *disk.Disk, id uint32, kept keepReason) error {
 	return nil
 }
 
-// syncVolumes makes the absence of a replica's directory durable. It returns an error if the
-// directory is absent only because the disk is.
+// syncVolumes makes durable what has been seen in datadir.Volumes. An attempt that has failed or
+// was killed may have renamed a directory without that. syncVolumes returns an error if the disk is
+// not mounted, and so has only looked empty.
 func syncVolumes(home *disk.Disk) error {
 	err := home.Dir.Files().SyncDir(home.Dir.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -38,7 +38,7 @@ func (m *Manager) moveRestored(vol *cluster.Volume, home *disk.Disk, dir string)
 		return nil
 	}
 	if _, err := home.Dir.Files().Stat(dir); err == nil {
-		return nil // already moved before a crash
+		return syncVolumes(home) // an earlier attempt has moved it
 	}
 
 	from := home.Dir.Join(datadir.Restored, vol.Restored)
@@ -119,7 +119,7 @@ func (m *Manager) moveFormer(vol *cluster.Volume, home *disk.Disk, dir string) e
 	}
 
 	if _, err := home.Dir.Files().Stat(dir); err == nil {
-		return nil // already moved by an earlier attempt
+		return syncVolumes(home) // an earlier attempt has moved it
 	}
 
 	formerDir, _, err := home.Dir.FindVolume(group)

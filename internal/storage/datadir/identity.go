@@ -128,6 +128,10 @@ func (d *Dir) Claim(claim Claim) (mark string, err error) {
 		}
 	}
 	if mark != recorded {
+		// A killed process may have written the mark without making its name durable.
+		if err := d.Files().SyncDir(d.Path); err != nil {
+			return "", fmt.Errorf("mark the disk: %w", err)
+		}
 		if err := vfs.WriteFile(claim.Data.Files(), claim.Data.recordOf(claim.Name), []byte(mark+"\n")); err != nil {
 			return "", fmt.Errorf("record the disk's mark: %w", err)
 		}

@@ -47,6 +47,10 @@ func Load(fsys vfs.FS, data string) (*Ledger, error) {
 	l := &Ledger{fs: fsys, file: filepath.Join(data, "groups.json")}
 	groups := map[uint64]Entry{}
 	found, err := vfs.ReadJSON(fsys, l.file, &groups)
+	if found {
+		// A killed process may have replaced the file without making that durable.
+		err = fsys.SyncDir(data)
+	}
 	l.groups.Store(&groups)
 	l.Missing = !found
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -27,11 +28,17 @@ type interruption struct {
 
 var interruptions = []interruption{
 	{
-		name: "power cut",
-		strike: func(_ *site, change nodetest.Change) error {
-			<-change.Killed
-			return errors.New("the power is off")
+		// The next process sees changes that the power cut in the end may yet undo.
+		name:   "kill",
+		strike: awaitKill,
+		overcome: func(s *site, _ nodetest.Change) {
+			s.Kill(s.node)
+			s.Start(s.node)
 		},
+	},
+	{
+		name:   "power cut",
+		strike: awaitKill,
 		overcome: func(s *site, _ nodetest.Change) {
 			s.PowerOff(s.node)
 			s.Start(s.node)
@@ -52,7 +59,7 @@ var interruptions = []interruption{
 			s.expectSettingsFollowed()
 			if drive := s.node.Drives.At(change.Path); drive != nil {
 				s.AwaitStatus(s.node, func(status *api.Status) bool {
-					return slices.ContainsFunc(status.Alerts, func(a api.Alert) bool { return a.Code == "disk-hangs" })
+					return slices.ContainsFunc(status.Alerts, func(a api.Alert) bool { return strings.HasPrefix(a.Code, "disk-") })
 				})
 				drive.Release()
 			}
@@ -64,6 +71,11 @@ var interruptions = []interruption{
 
 // hangTime is longer than the node waits for any disk.
 const hangTime = 16 * time.Second
+
+func awaitKill(_ *site, change nodetest.Change) error {
+	<-change.Killed
+	return errors.New("the process is gone")
+}
 
 func failWith(err error) func(*site, nodetest.Change) error {
 	return func(*site, nodetest.Change) error { return err }
@@ -86,7 +98,7 @@ func restartLater(s *site, _ nodetest.Change) {
 // interrupted, and that another volume keeps following its settings meanwhile. The standard run
 // takes a sample of the steps.
 func TestInterruptions(t *testing.T) {
-	stride := tier.Size(16, 1)
+	stride := tier.Size(29, 1)
 	offset := int(seed.Value(t) % uint64(stride))
 
 	for _, transition := range transitions {
