@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -128,7 +129,7 @@ const maxSteps = 100
 func countSteps(t *testing.T, transition transition) int {
 	s := newSite(t, transition)
 	var steps atomic.Int32
-	s.node.Drives.Interrupt(func(nodetest.Change) error {
+	s.atEachStep(func(nodetest.Change) error {
 		steps.Add(1)
 		return nil
 	})
@@ -145,7 +146,7 @@ func interrupt(t *testing.T, transition transition, interruption interruption, s
 	s := newSite(t, transition)
 	var steps atomic.Int32
 	struck := make(chan nodetest.Change, 1)
-	s.node.Drives.Interrupt(func(change nodetest.Change) error {
+	s.atEachStep(func(change nodetest.Change) error {
 		if int(steps.Add(1)) != step {
 			return nil
 		}
@@ -181,4 +182,19 @@ func interrupt(t *testing.T, transition transition, interruption interruption, s
 	s.PowerOff(s.node)
 	s.Start(s.node)
 	transition.awaitEnd(s)
+}
+
+// atEachStep is Drives.Interrupt for the first node. It leaves out the sync with which the node
+// starts, when it cannot be killed yet.
+func (s *site) atEachStep(f func(nodetest.Change) error) {
+	var renamed atomic.Bool
+	s.node.Drives.Interrupt(func(change nodetest.Change) error {
+		if change.Op == "Rename" && filepath.Dir(change.Path) == s.node.Dir {
+			renamed.Store(true)
+		}
+		if change.Op == "SyncDir" && change.Path == s.node.Dir && !renamed.Swap(false) {
+			return nil
+		}
+		return f(change)
+	})
 }
