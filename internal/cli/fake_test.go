@@ -22,7 +22,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"
-	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform/platformtest"
@@ -315,7 +315,7 @@ func addReasons(status *api.Status, volume *api.VolumeStatus) {
 			reasons = placement.Lagging
 		}
 
-		if report.InStandbyOrLeaving(status, replica.Node) {
+		if redundancy.InStandbyOrLeaving(status, replica.Node) {
 			reasons |= placement.Standby
 		}
 		replica.Reasons = append(replica.Reasons, reasons.Explain(replica.Node, config.Mount{})...)

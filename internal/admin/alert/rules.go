@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 )
 
 // These constants set how long a condition may last before it raises an alert.
@@ -15,8 +16,6 @@ const (
 	// unreachableGrace is how long a volume's address may be unresponsive or missing from its
 	// leader.
 	unreachableGrace = 2 * time.Second
-	// MaxLag is how far a replica may lag and still count as in sync.
-	MaxLag = 5 * time.Second
 	// MaxSettingsLag is how long a change to the cluster state may take to reach a node.
 	MaxSettingsLag = time.Second
 	// retryGrace is how long a node may keep failing to apply a setting.
@@ -831,7 +830,7 @@ var rules = []Rule{
 			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
-		Code: "replica-behind", Severity: api.SeverityReduced, After: MaxLag, find: replicaBehind,
+		Code: "replica-behind", Severity: api.SeverityReduced, After: redundancy.MaxLag, find: replicaBehind,
 		Lateness: true,
 		Message:  "volume V: the copy on node X is N behind",
 		Meaning:  "the copy is catching up, or its disk or network is too slow for the write load",

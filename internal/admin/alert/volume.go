@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -443,7 +444,9 @@ func holdsData(replica *api.ReplicaStatus) bool { return !replica.Witness }
 func isSilentCopy(replica *api.ReplicaStatus) bool { return !replica.Active && !replica.Witness }
 
 // isCurrent reports whether a replica has the latest data.
-func isCurrent(replica *api.ReplicaStatus) bool { return replica.Counts() && !replica.Witness }
+func isCurrent(replica *api.ReplicaStatus) bool {
+	return redundancy.Counts(replica, redundancy.ForData).Yes
+}
 
 // singleCopy reports volumes that have one copy although they are configured with more.
 var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found func(finding)) {
@@ -966,7 +969,7 @@ func awaitCopiesRemedy(volume *api.VolumeStatus) remedy {
 	var late []string
 	for _, name := range volume.Members {
 		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
-			return replica.Node == name && replica.Dependable()
+			return replica.Node == name && redundancy.Counts(&replica, redundancy.ForMajority).Yes
 		})
 		if !inSync {
 			late = append(late, name)

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/cluster"
 )
 
@@ -18,7 +19,7 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 			continue
 		}
 		voters++
-		if countsForMajority(&replica) {
+		if redundancy.Counts(&replica, redundancy.ForRating).Yes {
 			up++
 			if !replica.Witness {
 				copies++
@@ -47,15 +48,6 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 		return api.SafetyReduced
 	}
 	return api.SafetyFull
-}
-
-// countsForMajority reports whether a replica responds and is recent enough to take part in a
-// majority.
-func countsForMajority(replica *api.ReplicaStatus) bool {
-	// A Behind of 0 gives no age, so it does not show that the replica is recent.
-	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
-	recent := replica.InSync || slightlyBehind || replica.Witness
-	return replica.Active && recent && !replica.Incomplete
 }
 
 // markFailedDisks sets ReplicaStatus.DiskFailed. The leader knows only that those replicas are
@@ -89,7 +81,7 @@ func downgradeWithoutSuccessor(status *api.Status) {
 		why := ""
 		switch {
 		case allUnable(volume):
-			why = Objections(volume)
+			why = redundancy.Objections(volume)
 		case hasSuccessor(volume, nil /* cut */) && !hasSuccessor(volume, cut):
 			// There would be a successor if all links worked, so the broken ones are the cause.
 			why = "its other nodes cannot reach each other"

@@ -80,7 +80,7 @@ func TestEmptiedVoterDoesNotCount(t *testing.T) {
 			{Node: "b", State: api.NodeAnswers},
 			{Node: "c", State: api.NodeAnswers, Recovering: recovering},
 		}}
-		if got := groupsLosingQuorum(status, "a", func(string) bool { return false }); len(got) != want {
+		if got := groupsLosingQuorum(status, "a", nil /* away */); len(got) != want {
 			t.Errorf("c is recovering: %t; stopping a would stop %q, want %d groups", recovering, got, want)
 		}
 	}

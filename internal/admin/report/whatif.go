@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 )
 
 // WhatIf predicts what happens if the given nodes fail at once. Like Safety, it does not count on a
@@ -134,7 +135,7 @@ func (l loss) volumeOutcome(volume *api.VolumeStatus) api.Outcome {
 			continue
 		}
 		voters++
-		if !countsForMajority(replica) {
+		if !redundancy.Counts(replica, redundancy.ForRating).Yes {
 			continue
 		}
 
@@ -172,7 +173,7 @@ func (l loss) volumeOutcome(volume *api.VolumeStatus) api.Outcome {
 
 	// The leader is among the failed nodes.
 	if fault := volume.FaultAt(api.FaultNoSuccessor, volume.Leader); fault != nil || len(successors) == 0 {
-		why := Objections(volume)
+		why := redundancy.Objections(volume)
 		if fault != nil {
 			why = fault.Detail
 		}

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/durable"
 )
 
 // AutomaticRebuilds returns the rebuilds that need no administrator, because a checksum or the disk
@@ -50,7 +50,7 @@ func automaticRebuild(
 	if bad == nil || !slices.Contains(volume.DataMembers(), bad.ID) {
 		return nil
 	}
-	if !othersHealthy(state, status, volume, live, bad.Name) {
+	if !redundancy.MayRebuild(state, status, volume, live, bad.Name).Yes {
 		return nil
 	}
 
@@ -112,74 +112,5 @@ func isLostLearner(status *api.Status, volume *cluster.Volume, live *api.VolumeS
 	}
 	return slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
 		return r.Node == fault.Node && r.Learner && !r.Active
-	})
-}
-
-// doubtfulFaults are the faults that leave it open whether a replica has all of its volume's data
-// and can keep it.
-var doubtfulFaults = []api.FaultKind{
-	api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace,
-	api.FaultDiskHangs, api.FaultDiskFull,
-}
-
-// othersHealthy reports whether the replica on the node named bad can be discarded without loss:
-// another node serves the volume, and all other members are known to be healthy and up to date.
-// volume is the volume's record in state, and live is its part of status.
-func othersHealthy(
-	state *cluster.State, status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, bad string,
-) bool {
-	// A change of members normally rules out a rebuild. But a damaged learner never becomes a
-	// voter, so the change that adds it would never end.
-	badIsLearner := slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
-		return r.Node == bad && r.Learner
-	})
-	if live.Changing && !badIsLearner {
-		return false
-	}
-
-	servedByOther := live.Serving && live.Leader != bad
-	unknownOrDown := live.Safety == api.SafetyUnknown || live.Safety == api.SafetyDown
-	if !servedByOther || unknownOrDown || len(live.LostFiles) > 0 {
-		return false
-	}
-
-	inDoubt := func(fault api.Fault) bool {
-		if fault.Node == bad {
-			// The bad replica matters only if it has data that the others lack.
-			return fault.Kind == api.FaultAhead
-		}
-		return slices.Contains(doubtfulFaults, fault.Kind)
-	}
-	if slices.ContainsFunc(live.Faults, inDoubt) {
-		return false
-	}
-
-	for _, member := range volume.Members {
-		node := status.NodeNamed(state.NodeName(member))
-		if node == nil || !node.Responds() {
-			// A node that does not respond cannot report damage.
-			return false
-		}
-		if node.Name == bad {
-			continue
-		}
-
-		if disk := node.Disk(volume.DiskOn(member)); disk != nil && disk.Failed {
-			return false
-		}
-		if slices.ContainsFunc(node.Faults, inDoubt) || !isHealthyVoter(live, member) {
-			return false
-		}
-	}
-	return true
-}
-
-// isHealthyVoter reports whether a member of the volume responds, votes and is up to date.
-func isHealthyVoter(live *api.VolumeStatus, member uint64) bool {
-	return slices.ContainsFunc(live.Replicas, func(replica api.ReplicaStatus) bool {
-		votes := replica.Active && !replica.Learner
-		hasData := replica.InSync && !replica.FullCopy
-		upToDate := hasData || durable.IsWitness(member)
-		return replica.ID == member && votes && upToDate
 	})
 }

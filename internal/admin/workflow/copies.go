@@ -7,14 +7,15 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
 // rankCopies decides which copies to keep of the volumes for which next lowers the number of
 // copies. For each such volume, it returns the data nodes, best first, and adds a warning to change
-// that names those that stay. copyFlaws decides first. Among copies with the same flaws, the one on
-// the volume's most preferred node is best, followed by the leader's.
+// that names those that stay. redundancy.Flaws decides first. Among copies with the same flaws, the
+// one on the volume's most preferred node is best, followed by the leader's.
 func (w Volumes) rankCopies(
 	ctx context.Context, state *cluster.State, next *config.Spec, change *api.Change,
 ) cluster.Rankings {
@@ -36,7 +37,7 @@ func (w Volumes) rankCopies(
 			name := state.NodeName(node)
 			notPreferred := slices.Index(spec.Prefer, name) != 0
 			notLeader := name != live.Leader
-			flaws := append(copyFlaws(status, live, name), notPreferred, notLeader)
+			flaws := append(redundancy.Flaws(status, live, name), notPreferred, notLeader)
 			return weigh(flaws)
 		}
 
@@ -85,46 +86,4 @@ func weigh(flaws []bool) int {
 		}
 	}
 	return weight
-}
-
-// copyFlaws returns one value for each reason against keeping the copy on the named node, which is
-// true if the reason applies. The order is a ranking for weigh, with the most serious reason first.
-func copyFlaws(status *api.Status, volume *api.VolumeStatus, name string) []bool {
-	node := cmp.Or(status.NodeNamed(name), &api.NodeStatus{})
-	var replica api.ReplicaStatus
-	if i := slices.IndexFunc(volume.Replicas, func(r api.ReplicaStatus) bool { return r.Node == name }); i >= 0 {
-		replica = volume.Replicas[i]
-	}
-
-	faults := slices.Concat(volume.Faults, node.Faults)
-	hasFault := func(kinds ...api.FaultKind) bool {
-		return slices.ContainsFunc(faults, func(f api.Fault) bool {
-			return f.Node == name && slices.Contains(kinds, f.Kind)
-		})
-	}
-
-	damaged := hasFault(api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack)
-	unable := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Effect == api.EffectUnable })
-	full := slices.Contains(volume.Space.LowNodes, name) || hasFault(api.FaultDiskFull, api.FaultNoSpace)
-
-	// As in api.SpaceStatus.Lacks, a disk is nearly full if less than twice the reserve is free.
-	nearlyFull := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
-		return d.Name == volume.DiskOn(name) && d.FreeBytes/2 < volume.Space.ReserveBytes
-	})
-
-	// Lagging does not count against a copy, because under load any follower is a few entries
-	// behind.
-	avoided := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Code != "lagging" })
-
-	return []bool{
-		!replica.Active,
-		!node.Responds(),
-		damaged,
-		unable,
-		!replica.InSync,
-		full,
-		node.Standby,
-		nearlyFull,
-		avoided,
-	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
-	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
@@ -181,7 +181,7 @@ func bestNode(status *api.Status, name string) string {
 	}
 
 	for _, node := range group.EligibleNodes {
-		if node != group.Node && !report.InStandbyOrLeaving(status, node) {
+		if node != group.Node && !redundancy.InStandbyOrLeaving(status, node) {
 			return node
 		}
 	}

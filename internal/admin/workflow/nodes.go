@@ -8,6 +8,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
@@ -211,8 +212,9 @@ func moveProgress(status *api.Status, volume *api.VolumeStatus, leaving string) 
 	}
 
 	i := slices.IndexFunc(volume.Replicas, func(r api.ReplicaStatus) bool {
-		behind := !r.InSync && !r.Witness
-		return r.Learner || r.FullCopy || behind
+		// A witness receives no data, so it has no progress to show once it votes.
+		votingWitness := r.Witness && !r.Learner
+		return !votingWitness && !redundancy.Counts(&r, redundancy.ForData).Yes
 	})
 	if i < 0 {
 		return text

@@ -11,7 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -78,7 +78,7 @@ func (r Replicas) moveWithGroup(
 		result.From = group.Node
 		result.To = cmp.Or(request.To, bestNode(status, spec.Group))
 
-		eligible := slices.Contains(group.EligibleNodes, result.To) && !report.InStandbyOrLeaving(status, result.To)
+		eligible := slices.Contains(group.EligibleNodes, result.To) && !redundancy.InStandbyOrLeaving(status, result.To)
 		switch {
 		case group.Node == "":
 			return "", conflict("volume %s moves with group %s, which is not running: %s",
@@ -306,7 +306,7 @@ func newCopyProgress(volume *api.VolumeStatus, node string) string {
 	switch {
 	case replica == nil:
 		return "waiting for node " + node + " to receive a copy"
-	case replica.InSync && !replica.Learner:
+	case redundancy.Counts(replica, redundancy.ForData).Yes:
 		return ""
 	}
 	return copyProgress(replica)

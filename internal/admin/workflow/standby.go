@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -125,8 +126,8 @@ func (n Nodes) awaitDispensable(ctx context.Context, name string, timeout time.D
 		}
 
 		text := "waiting until " + api.List(hurt) + " can continue without node " + name
-		if volume := status.Volume(hurt[0]); volume != nil && report.Objections(volume) != "" {
-			text += ": " + report.Objections(volume)
+		if volume := status.Volume(hurt[0]); volume != nil && redundancy.Objections(volume) != "" {
+			text += ": " + redundancy.Objections(volume)
 		}
 		return text, nil
 	})
@@ -159,7 +160,7 @@ func standbyRefusal(status *api.Status, node string) error {
 	}
 
 	volume := status.Volume(hurt[0])
-	why := report.Objections(volume)
+	why := redundancy.Objections(volume)
 	if why != "" && slices.Contains(report.HurtByStandby(status, node), volume.Name) {
 		return conflict(
 			"no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or add --force",
@@ -194,7 +195,7 @@ func allInSync(status *api.Status, volumes []string) bool {
 		}
 
 		for _, replica := range volume.Replicas {
-			if !replica.Dependable() {
+			if !redundancy.Counts(&replica, redundancy.ForMajority).Yes {
 				return false
 			}
 		}

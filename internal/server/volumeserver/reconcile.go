@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/export"
@@ -112,7 +113,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	// which it was started.
 	if current := rc.retirement.Load(); current != nil {
 		replanned := current.changes != vol.Changes || current.rebuilds != len(vol.Rebuild)
-		phaseEnded := current.preliminary != preliminary || len(retiring(state, vol)) == 0
+		phaseEnded := current.preliminary != preliminary || len(redundancy.Retiring(state, vol)) == 0
 		if replanned || phaseEnded || rc.isOutdated(current, vol, &raft) {
 			rc.endRetirement()
 		}
@@ -134,7 +135,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 		return nil
 	}
 
-	if raft.AwaitsReports && len(retiring(state, vol)) > 0 {
+	if raft.AwaitsReports && len(redundancy.Retiring(state, vol)) > 0 {
 		// A working voter would be taken for a failed one, and be removed without a check.
 		return nil
 	}

@@ -10,11 +10,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/feature"
 )
 
@@ -47,19 +47,6 @@ type retirement struct {
 	waitsFor    atomic.Pointer[string]
 }
 
-// retiring returns the former members whose replicas will be deleted rather than set aside.
-func retiring(state *cluster.State, vol *cluster.Volume) []uint64 {
-	var nodes []uint64
-	for _, node := range vol.Former {
-		hasReplica := state.Node(node) != nil && !durable.IsWitness(node)
-		setAside := slices.Contains(vol.Rebuild, node) && !vol.Discard
-		if hasReplica && !setAside {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes
-}
-
 // isGivenUp reports whether a retiring replica was declared lost or is to be rebuilt. The leader
 // waits for such a replica only as long as it responds.
 func isGivenUp(state *cluster.State, vol *cluster.Volume, node uint64) bool {
@@ -69,7 +56,7 @@ func isGivenUp(state *cluster.State, vol *cluster.Volume, node uint64) bool {
 // worthWaiting reports whether any retiring replica could still supply blocks for a repair.
 func (rc *reconciler) worthWaiting(ctx context.Context, vol *cluster.Volume) bool {
 	state := rc.host.State()
-	for _, node := range retiring(state, vol) {
+	for _, node := range redundancy.Retiring(state, vol) {
 		if !isGivenUp(state, vol, node) || rc.suppliesBlocks(ctx, node) {
 			return true
 		}
@@ -108,7 +95,7 @@ func (rc *reconciler) checksFirst(state *cluster.State, vol *cluster.Volume, raf
 	workingVoter := func(node uint64) bool {
 		return slices.Contains(raft.Voters, vol.MemberID(node)) && rc.isWorking(raft, node)
 	}
-	return slices.ContainsFunc(retiring(state, vol), workingVoter)
+	return slices.ContainsFunc(redundancy.Retiring(state, vol), workingVoter)
 }
 
 // isWorking reports whether a member responds and has all file data.
@@ -134,7 +121,7 @@ func (rc *reconciler) isOutdated(current *retirement, vol *cluster.Volume, raft 
 // been verified. The first call starts that verification in the background, where it runs until ctx
 // is done at most. preliminary means that the new members have yet to join.
 func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, vol *cluster.Volume, preliminary bool) bool {
-	if len(retiring(state, vol)) == 0 {
+	if len(redundancy.Retiring(state, vol)) == 0 {
 		return true
 	}
 	if current := rc.retirement.Load(); current != nil {
@@ -188,7 +175,7 @@ func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, prelimina
 	remaining := []string{rc.node.Name}
 	if len(vol.Rebuild) > 0 {
 		// A replica that differs stays, and cannot be named as wrong until this rebuild has ended.
-		// Without a digest, judgeRemaining ignores it.
+		// Without a digest, JudgeRemaining ignores it.
 		for i := range result.Replicas {
 			if r := &result.Replicas[i]; r.Digest != result.Replicas[0].Digest {
 				r.Digest = ""
@@ -201,7 +188,7 @@ func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, prelimina
 		}
 	}
 
-	again, err := judgeRemaining(&result, remaining)
+	again, err := redundancy.JudgeRemaining(&result, remaining)
 	rc.problems.SetResult(api.FaultNotInEffect, retireSetting, err)
 	if err != nil {
 		return err.Error()
@@ -241,7 +228,7 @@ func (rc *reconciler) obstacle(ctx context.Context, vol *cluster.Volume, prelimi
 		return ""
 	}
 	state := rc.host.State()
-	for _, node := range retiring(state, vol) {
+	for _, node := range redundancy.Retiring(state, vol) {
 		if !isGivenUp(state, vol, node) && !rc.suppliesBlocks(ctx, node) {
 			return rc.describeNeeded(node)
 		}
@@ -254,7 +241,7 @@ func (rc *reconciler) featureObstacle(ctx context.Context, vol *cluster.Volume) 
 	state := rc.host.State()
 	return rc.features.prepareRetirement(ctx, feature.Retirement{
 		Remaining: vol.DataMembers(),
-		Leaving:   retiring(state, vol),
+		Leaving:   redundancy.Retiring(state, vol),
 		GivenUp:   func(node uint64) bool { return isGivenUp(state, vol, node) },
 		Responds:  rc.suppliesBlocks,
 	})
@@ -293,47 +280,4 @@ func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {
 	}
 	err = body.Close()
 	return err == nil
-}
-
-// judgeRemaining judges a check's result for the nodes that keep their replicas, whose names are in
-// remaining. It returns an error if one of those replicas is damaged or differs from any other
-// replica. If one has missed the check or has yet to repair blocks, again says so, and the check
-// must be repeated.
-func judgeRemaining(result *api.CheckResult, remaining []string) (again string, _ error) {
-	remedy := "run `holdfast volume check " + result.Volume + " --repair`"
-	if len(remaining) == 1 {
-		remedy = "keep another copy with `holdfast volume set " + result.Volume + " --nodes NAMES`"
-	}
-
-	for _, kept := range result.Replicas {
-		switch {
-		case !slices.Contains(remaining, kept.Node):
-			continue
-		case kept.Damaged:
-			return "", fmt.Errorf("the copy on node %s, which would remain, is damaged: %s", kept.Node, remedy)
-		case kept.Digest == "":
-			return "node " + kept.Node + " " + kept.Error, nil
-		}
-
-		for _, other := range result.Replicas {
-			if other.Digest == "" {
-				continue // it took no part in the comparison
-			}
-
-			switch {
-			case other.Digest != kept.Digest && len(remaining) == 1:
-				// A leaving replica cannot take over.
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: "+
-					"undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with "+
-					"`holdfast volume check %[3]s --repair --wrong NODE`", kept.Node, other.Node, result.Volume)
-			case other.Digest != kept.Digest:
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: "+
-					"name the wrong one with `holdfast volume check %s --repair --wrong NODE`",
-					kept.Node, other.Node, result.Volume)
-			case kept.LostBytes > 0 && other.LostBytes == 0:
-				again = fmt.Sprintf("node %s has yet to repair its copy from node %s", kept.Node, other.Node)
-			}
-		}
-	}
-	return again, nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -87,7 +88,7 @@ func TestMoveToDamagedCopy(t *testing.T) {
 			status, _ = intact.API().Status(c.Context(), false)
 			v := status.Volume("v")
 			served := v != nil && v.Serving && v.Leader == intact.Name
-			return served && report.Objections(v) == want && v.Safety == api.SafetyNone
+			return served && redundancy.Objections(v) == want && v.Safety == api.SafetyNone
 		}, func() string {
 			return fmt.Sprintf("the status is %+v, want node %s serving without safety because %s",
 				status, intact.Name, want)
@@ -101,7 +102,7 @@ func TestMoveToDamagedCopy(t *testing.T) {
 				t.Errorf("a move to %q: got %+v, want a refusal", to, r)
 			}
 		}
-		if _, v, err := c.View(intact); err != nil || report.Objections(&v) == "" {
+		if _, v, err := c.View(intact); err != nil || redundancy.Objections(&v) == "" {
 			t.Errorf("the leader says %+v, %v, want an objection to a move", v, err)
 		}
 	})
