@@ -29,6 +29,8 @@ type Pool struct {
 	// forJobs is set if owners can keep their bytes for days. Each then always gets one grant, even
 	// beyond the size, and more only while half of the pool stays free.
 	forJobs bool
+	// oneGroup is set if all owners are clients of one group, which may then fill the pool.
+	oneGroup bool
 
 	mu       sync.Mutex
 	free     int // negative after Overdraw
@@ -61,7 +63,8 @@ type account struct {
 	waiters int
 }
 
-// claim has the accounts that an owner's bytes count against. Without a client, there is only own.
+// claim has the accounts that an owner's bytes count against. Without a client, or with
+// Pool.oneGroup, there is only own.
 type claim struct {
 	own, group, client *account
 }
@@ -75,6 +78,13 @@ type waiter struct {
 // NewPool returns a pool of size bytes.
 func NewPool(size int) *Pool {
 	return &Pool{size: size, free: size, accounts: make(map[accountKey]*account)}
+}
+
+// NewClientPool returns a pool of size bytes for the clients of one group.
+func NewClientPool(size int) *Pool {
+	pool := NewPool(size)
+	pool.oneGroup = true
+	return pool
 }
 
 func newJobPool(size int) *Pool {
@@ -126,6 +136,24 @@ func (p *Pool) TryAcquire(owner Owner, bytes int) bool {
 	accounts := p.openLocked(owner)
 	defer p.closeLocked(accounts)
 	return p.tryLocked(accounts, bytes)
+}
+
+// TryOvertake is like TryAcquire, but goes ahead of the waiters. It is for amounts that are too
+// small to delay them.
+func (p *Pool) TryOvertake(owner Owner, bytes int) bool {
+	if p == nil {
+		return true
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	accounts := p.openLocked(owner)
+	defer p.closeLocked(accounts)
+	if !p.fitsLocked(bytes) || !p.withinShareLocked(accounts, bytes) {
+		return false
+	}
+	p.moveLocked(accounts, bytes)
+	return true
 }
 
 // Acquire waits for bytes. It returns false, having taken nothing, if done is closed first. More
@@ -223,7 +251,7 @@ func (p *Pool) openLocked(owner Owner) claim {
 	}
 
 	accounts := claim{own: open(accountKey{Owner: owner})}
-	if owner.Client.IsValid() {
+	if owner.Client.IsValid() && !p.oneGroup {
 		accounts.group = open(accountKey{Owner: Owner{Group: owner.Group}, allClients: true})
 		accounts.client = open(accountKey{Owner: Owner{Client: owner.Client}, allGroups: true})
 	}
@@ -278,6 +306,9 @@ func (p *Pool) withinShareLocked(accounts claim, bytes int) bool {
 	// A share must not depend on the bytes wanted, or small requests would overtake large ones
 	// forever.
 	left := max(p.free, 0)
+	if p.oneGroup {
+		return accounts.own.bytes <= left
+	}
 	if accounts.client == nil {
 		return accounts.own.bytes <= groupFactor*left
 	}

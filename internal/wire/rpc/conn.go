@@ -70,7 +70,7 @@ type Record struct {
 	Off int
 
 	conn     *Conn
-	reserved Reservation
+	reserved recordMemory
 }
 
 // Bytes returns the message.
@@ -80,8 +80,8 @@ func (r Record) Bytes() []byte { return r.Buf[r.Off:] }
 // called exactly once. The holder keeps the buffer.
 func (r Record) Done() {
 	if r.conn != nil {
-		r.conn.recordDone(len(r.Buf) - r.Off)
-		r.reserved.Release()
+		r.conn.recordDone()
+		r.reserved.release()
 	}
 }
 
@@ -379,7 +379,7 @@ func (c *Conn) readNext() error {
 	}
 
 	// This covers a record that is incomplete, or is not a call.
-	defer func() { c.reader.takeReserved().Release() }()
+	defer func() { c.reader.takeReserved().release() }()
 
 	first := !c.reader.receivedAny
 	buf, err := c.reader.next()
@@ -400,13 +400,11 @@ func (c *Conn) readNext() error {
 }
 
 // dispatch routes one record. buf holds the headroom followed by the message. first is true for the
-// first record of the connection. The record's bytes go back to the budget here, unless the handler
-// gets it, in which case Record.Done returns them.
+// first record of the connection.
 func (c *Conn) dispatch(buf []byte, first bool) error {
 	// Every message starts with its XID and its type, of four bytes each.
 	msg := buf[c.cfg.Headroom:]
 	if len(msg) < 8 {
-		c.releaseBudget(len(msg))
 		return fmt.Errorf("%w: %d bytes", ErrNotRPC, len(msg))
 	}
 
@@ -414,13 +412,11 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 	switch {
 	case wait.Ended(c.done):
 		// The socket may stay open for a while; see Server.AbandonConns.
-		c.releaseBudget(len(msg))
 		return ErrClosed
 	case kind == msgCall && c.cfg.Handler != nil:
 		// Only the first call may ask for TLS; see startTLS.
 		if first && c.cfg.TLS != nil && isTLSProbe(msg) {
 			if config := c.cfg.TLS(c); config != nil {
-				c.releaseBudget(len(msg))
 				return c.startTLS(msg, config)
 			}
 		}
@@ -431,7 +427,6 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 			var err error
 			reserved, err = c.reserveCall(len(msg))
 			if err != nil {
-				c.releaseBudget(len(msg))
 				return err
 			}
 		}
@@ -442,11 +437,9 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 		c.cfg.Handler.Handle(c, Record{Buf: buf, Off: c.cfg.Headroom, conn: c, reserved: reserved})
 		return nil
 	case kind == msgReply:
-		c.releaseBudget(len(msg))
 		c.deliver(buf)
 		return nil
 	default:
-		c.releaseBudget(len(msg))
 		return fmt.Errorf("%w: message type %d", ErrNotRPC, kind)
 	}
 }
@@ -477,33 +470,14 @@ func (c *Conn) hasCalls() bool {
 	return c.inflight > 0
 }
 
-// recordDone accounts for the end of a call of n bytes, and wakes the reader if it has paused at
-// MaxInflight.
-func (c *Conn) recordDone(n int) {
+// recordDone accounts for the end of a call, and wakes the reader if it has paused at MaxInflight.
+func (c *Conn) recordDone() {
 	c.mu.Lock()
+	defer c.mu.Unlock()
+
 	c.inflight--
 	if c.inflight == c.cfg.MaxInflight-1 {
 		c.canRead.Broadcast()
-	}
-	c.mu.Unlock()
-
-	c.releaseBudget(n)
-}
-
-// acquireBudget waits for n bytes of the server's budget. A standalone connection has no budget.
-func (c *Conn) acquireBudget(n int) error {
-	if c.host == nil {
-		return nil
-	}
-	if !c.shared.budget.acquire(c.host, n, c.done) {
-		return ErrClosed
-	}
-	return nil
-}
-
-func (c *Conn) releaseBudget(n int) {
-	if c.host != nil {
-		c.shared.budget.release(c.host, n)
 	}
 }
 

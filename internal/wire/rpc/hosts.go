@@ -15,7 +15,7 @@ import (
 // allowed only a few connections, small records and a short timeout.
 const (
 	// hostShareDivisor limits one address to 1/hostShareDivisor of the queued output. Once half of
-	// the connections or of the bytes in flight are in use, it limits those too.
+	// the connections are in use, it limits those too.
 	hostShareDivisor = 4
 
 	maxUnauthorizedPerHost = 4   // per address
@@ -42,11 +42,10 @@ var ErrUnauthorized = errors.New("rpc: no export admits this address, and it sen
 
 // host holds the state of the connections from one address.
 type host struct {
-	addr          netip.Addr
-	conns         map[*Conn]struct{}
-	unauthorized  bool         // as of the most recent connection
-	inflightBytes int          // bytes of records in flight; guarded by budget.mu
-	outputBytes   atomic.Int64 // bytes of output queued for the address
+	addr         netip.Addr
+	conns        map[*Conn]struct{}
+	unauthorized bool         // as of the most recent connection
+	outputBytes  atomic.Int64 // bytes of output queued for the address
 }
 
 // Limit names a limit that a peer reached.

@@ -66,7 +66,7 @@ func exchangeRecord(conn net.Conn, record []byte) error {
 }
 
 // TestAnnouncedBytes has one address announce many large records without sending them. The other
-// addresses must not lose any budget.
+// addresses must not lose any memory.
 func TestAnnouncedBytes(t *testing.T) {
 	s := startServer(t, ServerConfig{
 		Conn:             ConnConfig{Handler: HandlerFunc(echo), ReadTimeout: time.Hour},
@@ -87,10 +87,8 @@ func TestAnnouncedBytes(t *testing.T) {
 	}
 
 	const lastCall = 101 << 10 // releases its bytes once its reply is sent, which may be only now
-	s.shared.budget.mu.Lock()
-	defer s.shared.budget.mu.Unlock()
-	if left := s.shared.budget.freeBytes; left < 4<<20-lastCall {
-		t.Errorf("%d bytes of the budget are taken, want at most the last call's %d", 4<<20-left, lastCall)
+	if used := s.shared.inflight.Used(); used > lastCall {
+		t.Errorf("%d bytes are in flight, want at most the last call's %d", used, lastCall)
 	}
 }
 

@@ -34,7 +34,16 @@ func (c *Conn) plan() *memory.Plan {
 	return c.shared.plan
 }
 
-// owner returns the owner of the connection's part of the plan's pools.
+// inflightPool returns the pool that the connection shares with those of its server. A standalone
+// connection has none.
+func (c *Conn) inflightPool() *memory.Pool {
+	if c.shared == nil {
+		return nil
+	}
+	return c.shared.inflight
+}
+
+// owner returns the owner of the connection's part of the pools.
 func (c *Conn) owner() memory.Owner {
 	if c.shared == nil {
 		return memory.Owner{}
@@ -42,8 +51,7 @@ func (c *Conn) owner() memory.Owner {
 	return memory.Owner{Group: c.shared.group, Client: c.remote.Addr()}
 }
 
-// Reservation is memory of the node that is set aside for a record or a reply. The zero value is
-// empty.
+// Reservation is memory that is set aside for a record or a reply. The zero value is empty.
 type Reservation struct {
 	conn  *Conn
 	pool  *memory.Pool
@@ -60,6 +68,17 @@ func (r Reservation) Release() {
 	}
 }
 
+// recordMemory is what a record holds in the pool of its node, and in that of its server. All
+// records take them in this order.
+type recordMemory struct{ node, server Reservation }
+
+func (m recordMemory) isEmpty() bool { return m.node.IsEmpty() && m.server.IsEmpty() }
+
+func (m recordMemory) release() {
+	m.server.Release()
+	m.node.Release()
+}
+
 // reserve waits for bytes of a pool. It fails with ErrClosed if the connection closes first.
 func (c *Conn) reserve(pool *memory.Pool, bytes int) (Reservation, error) {
 	if !pool.Acquire(c.owner(), bytes, c.done) {
@@ -69,7 +88,30 @@ func (c *Conn) reserve(pool *memory.Pool, bytes int) (Reservation, error) {
 }
 
 // reserveCall waits for the memory of a small call.
-func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
+func (c *Conn) reserveCall(recordBytes int) (recordMemory, error) {
+	node, err := c.reserveCallOnNode(recordBytes)
+	if err != nil {
+		return recordMemory{}, err
+	}
+
+	server, err := c.reserveCallOnServer(recordBytes)
+	if err != nil {
+		node.Release()
+		return recordMemory{}, err
+	}
+	return recordMemory{node: node, server: server}, nil
+}
+
+func (c *Conn) reserveCallOnServer(recordBytes int) (Reservation, error) {
+	// A call without data takes too little to delay the writes that are waiting.
+	pool := c.inflightPool()
+	if recordBytes <= firstBufferBytes && pool.TryOvertake(c.owner(), recordBytes) {
+		return Reservation{conn: c, pool: pool, bytes: recordBytes}, nil
+	}
+	return c.reserveTimed(pool, recordBytes)
+}
+
+func (c *Conn) reserveCallOnNode(recordBytes int) (Reservation, error) {
 	pool := c.plan().Calls
 	if pool == nil {
 		return Reservation{}, nil
@@ -82,7 +124,11 @@ func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
 		pool.Overdraw(c.owner(), bytes)
 		return Reservation{conn: c, pool: pool, bytes: bytes}, nil
 	}
+	return c.reserveTimed(pool, bytes)
+}
 
+// reserveTimed is like reserve, and adds the wait to Conn.Waited.
+func (c *Conn) reserveTimed(pool *memory.Pool, bytes int) (Reservation, error) {
 	began := time.Now()
 	reserved, err := c.reserve(pool, bytes)
 	c.reader.waited += time.Since(began)

@@ -34,8 +34,8 @@ type recordReader struct {
 	// large is set if the current record exceeds smallBytes. Only such records add to backlog.
 	large   bool
 	backlog backlog
-	// reserved is the node's memory for the current record, until a Record takes it over.
-	reserved Reservation
+	// reserved is the memory for the current record, until a Record takes it over.
+	reserved recordMemory
 }
 
 // Each fragment of a record follows a mark, which holds the fragment's length and a flag.
@@ -54,20 +54,15 @@ const (
 	proxyHeader2 = '\r'<<24 | '\n'<<16 | '\r'<<8 | '\n'
 )
 
-// next reads one record into a dedicated buffer, after the headroom. The record's bytes are taken
-// from the shared budget. io.EOF means that the stream ended between records.
+// next reads one record into a dedicated buffer, after the headroom. A large record first waits
+// for its memory. io.EOF means that the stream ended between records.
 func (r *recordReader) next() ([]byte, error) {
 	var buf []byte
 	headroom := r.conn.cfg.Headroom
-	taken := 0 // bytes taken from the budget
-	fail := func(err error) ([]byte, error) {
-		r.conn.releaseBudget(taken)
-		return nil, err
-	}
-
+	taken := 0               // bytes of the fragments so far
 	var queued time.Duration // over all fragments
 
-	// These are set once the record holds memory of the node.
+	// These are set once the record holds memory that others may wait for.
 	var deadline time.Time
 	stopWatching := func() {}
 	defer func() { stopWatching() }()
@@ -76,7 +71,7 @@ func (r *recordReader) next() ([]byte, error) {
 		pipelined := r.buffer.Buffered() > 0
 		size, last, err := r.readMark(first)
 		if err != nil {
-			return fail(err)
+			return nil, err
 		}
 		if !r.receivedAny {
 			// The kernel receives data even before the connection is accepted.
@@ -85,7 +80,7 @@ func (r *recordReader) next() ([]byte, error) {
 		r.receivedAny = true
 
 		if taken+size > r.conn.cfg.MaxRecord {
-			return fail(fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord))
+			return nil, fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord)
 		}
 		outgrowsFirstBuffer := markBytes+max(size, r.buffer.Buffered()) >= firstBufferBytes
 		if outgrowsFirstBuffer {
@@ -94,7 +89,7 @@ func (r *recordReader) next() ([]byte, error) {
 
 		if taken+size > maxUnauthorizedRecord {
 			if err := r.admitLarge(size); err != nil {
-				return fail(err)
+				return nil, err
 			}
 		}
 
@@ -105,13 +100,10 @@ func (r *recordReader) next() ([]byte, error) {
 		stopWatching()
 		began := time.Now()
 		if err := r.payFor(size, pipelined); err != nil {
-			return fail(err)
+			return nil, err
 		}
 		if err := r.reserveLarge(taken+size, last); err != nil {
-			return fail(err)
-		}
-		if err := r.conn.acquireBudget(size); err != nil {
-			return fail(err)
+			return nil, err
 		}
 		taken += size
 
@@ -122,21 +114,21 @@ func (r *recordReader) next() ([]byte, error) {
 			r.backlog.add(began, waited, overlaps)
 		}
 
-		if !r.reserved.IsEmpty() {
+		if !r.reserved.isEmpty() {
 			// Each fragment has a timeout of its own, so tiny ones could keep the memory forever.
 			if deadline.IsZero() {
 				deadline = began.Add(r.conn.cfg.ReadTimeout)
 			}
 			if began.After(deadline) {
-				return fail(fmt.Errorf("rpc: reading a record: %w", os.ErrDeadlineExceeded))
+				return nil, fmt.Errorf("rpc: reading a record: %w", os.ErrDeadlineExceeded)
 			}
 			deadline = deadline.Add(waited)
-			stopWatching = r.conn.watchStall(r.reserved.pool, r.conn.bytesReceived)
+			stopWatching = r.conn.watchStall(r.reserved.node.pool, r.conn.bytesReceived)
 		}
 
 		buf = r.grow(buf, headroom+taken)
 		if err := r.fill(buf[headroom+taken-size:]); err != nil {
-			return fail(err)
+			return nil, err
 		}
 		if last {
 			return buf, nil
@@ -144,31 +136,35 @@ func (r *recordReader) next() ([]byte, error) {
 	}
 }
 
-// reserveLarge waits for the node's memory once a record has grown beyond smallBytes. If more
-// fragments follow, it takes enough for all, because readers that each held a part and waited for
-// the rest would deadlock.
+// reserveLarge waits for memory once a record has grown beyond smallBytes. If more fragments
+// follow, it takes enough for all, because readers that each held a part and waited for the rest
+// would deadlock.
 func (r *recordReader) reserveLarge(bytes int, last bool) (err error) {
-	if bytes <= smallBytes || !r.reserved.IsEmpty() {
+	if bytes <= smallBytes || !r.reserved.isEmpty() {
 		return nil
 	}
 	if !last {
 		bytes = r.conn.cfg.MaxRecord
 	}
 
-	r.reserved, err = r.conn.reserve(r.conn.plan().Requests, bytes)
+	r.reserved.node, err = r.conn.reserve(r.conn.plan().Requests, bytes)
+	if err != nil {
+		return err
+	}
+	r.reserved.server, err = r.conn.reserve(r.conn.inflightPool(), bytes)
 	return err
 }
 
 // takeReserved hands the current record's memory to the caller.
-func (r *recordReader) takeReserved() Reservation {
+func (r *recordReader) takeReserved() recordMemory {
 	reserved := r.reserved
-	r.reserved = Reservation{}
+	r.reserved = recordMemory{}
 	return reserved
 }
 
 // admitLarge checks that the peer is authorized, as it must be to send a record of more than
 // maxUnauthorizedRecord bytes. It then waits until the start of the announced fragment, which has
-// fragmentBytes in all, has arrived. Otherwise a peer could tie up budget and memory merely by
+// fragmentBytes in all, has arrived. Otherwise a peer could tie up memory merely by
 // announcing a large fragment.
 func (r *recordReader) admitLarge(fragmentBytes int) error {
 	if r.conn.isUnauthorized() {
@@ -225,7 +221,7 @@ func (r *recordReader) readMark(first bool) (size int, last bool, err error) {
 		}
 		defer r.clearDeadline()
 	} else if !first {
-		// The earlier fragments hold a part of the shared budget, so the peer may not idle here.
+		// The earlier fragments may hold shared memory, so the peer may not idle here.
 		if err := r.await(markBytes); err != nil {
 			return 0, false, err
 		}

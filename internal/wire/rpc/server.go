@@ -38,7 +38,7 @@ type ServerConfig struct {
 	// for sending a large record. It may block until Authorized can give a more accurate answer.
 	Prepare func(c *Conn)
 	// MaxInflightBytes limits the bytes of calls being read or handled, across all connections. At
-	// the limit, reading pauses.
+	// the limit, reading pauses. One address gets about half.
 	MaxInflightBytes int
 	// MaxOutputBytes limits the output queued for slow peers, across all connections. Beyond it,
 	// connections whose own queue exceeds ConnConfig.MaxQueued are closed. So is, at any time, a
@@ -95,8 +95,7 @@ func NewServer(cfg ServerConfig) *Server {
 	server := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
 	server.gate = NewGate("RPC clients", cfg.MaxConns+extraConns, cfg.Log)
 
-	// The budget must be large enough for one record, or a connection could wait forever.
-	server.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
+	server.shared.inflight = memory.NewClientPool(cfg.MaxInflightBytes)
 	server.shared.plan = cmp.Or(cfg.Memory, &noLimits)
 	server.shared.group = cfg.Group
 	server.shared.authorized = cfg.Authorized

@@ -152,61 +152,62 @@ func TestInflightLimit(t *testing.T) {
 	}
 }
 
-// TestBudget checks that the calls of all connections together stay within the byte limit.
-func TestBudget(t *testing.T) {
-	const size = 1 << 20
-	got := make(chan Record, 100)
-	server := startServer(t, ServerConfig{
-		Conn:             ConnConfig{Handler: HandlerFunc(func(_ *Conn, rec Record) { got <- rec })},
-		MaxInflightBytes: 4*size + 100000, // of which one address gets half
-	})
-	for i := range uint32(4) {
-		c := dial(t, server.addr, ConnConfig{})
-		if err := c.Send(callRecord(i, make([]byte, size))); err != nil {
-			t.Fatal(err)
+// TestInflightBytes checks that the calls of all connections together stay within the byte limit,
+// and that one address does not get all of it.
+func TestInflightBytes(t *testing.T) {
+	for _, size := range []int{4 << 10, 1 << 20} {
+		got := make(chan Record, 100)
+		server := startServer(t, ServerConfig{
+			Conn:             ConnConfig{Handler: HandlerFunc(func(_ *Conn, rec Record) { got <- rec })},
+			MaxInflightBytes: 4*size + size/2,
+		})
+		send := func(from string, argBytes int) {
+			conn := dialFrom(t, from, server.addr)
+			go func() { _, _ = conn.Write(fragments(callRecord(1, make([]byte, argBytes)), 1<<30)) }()
 		}
-	}
-
-	a := <-got
-	b := <-got
-	select {
-	case <-got:
-		t.Fatal("a call beyond the budget was read")
-	case <-time.After(20 * time.Millisecond):
-	}
-
-	a.Done()
-	b.Done()
-	(<-got).Done()
-	(<-got).Done()
-
-	server.AbandonConns(false /* reset */)()
-	server.stop()
-	if server.shared.budget.freeBytes != 4*size+100000 {
-		t.Errorf("the budget is %d at the end, want %d", server.shared.budget.freeBytes, 4*size+100000)
-	}
-}
-
-func TestBudgetGivesUp(t *testing.T) {
-	b := newBudget(10, 10)
-	h := new(host)
-	done := make(chan struct{})
-	if !b.acquire(h, 8, nil) {
-		t.Fatal("acquiring 8 of 10 bytes failed, want success")
-	}
-
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if b.acquire(h, 5, done) {
-			t.Error("acquiring 5 bytes with 2 left succeeded, want it to give up")
+		expectWaiting := func(what string) {
+			t.Helper()
+			for !server.shared.inflight.HasWaiters() && len(got) == 0 {
+				time.Sleep(time.Millisecond)
+			}
+			if len(got) > 0 {
+				t.Fatalf("calls of %d bytes: %s was read, want it to wait", size, what)
+			}
 		}
-	})
-	close(done)
-	wg.Wait()
 
-	b.release(h, 8)
-	if b.freeBytes != 10 || len(b.waiters) != 0 {
-		t.Errorf("got %d bytes left and %d waiters, want 10 and 0", b.freeBytes, len(b.waiters))
+		// An address may take more for as long as it holds less than is free.
+		var held []Record
+		for range 3 {
+			send("127.0.0.2", size)
+			held = append(held, <-got)
+		}
+		send("127.0.0.2", size)
+		expectWaiting("a call beyond the share of its address")
+
+		send("127.0.0.3", size)
+		held = append(held, <-got)
+		send("127.0.0.4", size)
+		select {
+		case <-got:
+			t.Fatalf("calls of %d bytes: a call beyond the limit was read, want it to wait", size)
+		case <-time.After(20 * time.Millisecond):
+		}
+
+		// A call without data passes those that are waiting.
+		send("127.0.0.5", 0 /* argBytes */)
+		held = append(held, <-got)
+
+		for _, rec := range held {
+			rec.Done()
+		}
+		(<-got).Done()
+		(<-got).Done()
+
+		server.AbandonConns(false /* reset */)()
+		server.stop()
+		if used := server.shared.inflight.Used(); used != 0 {
+			t.Errorf("calls of %d bytes: %d bytes are in flight at the end, want 0", size, used)
+		}
 	}
 }
 
