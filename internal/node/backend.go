@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
@@ -47,7 +46,7 @@ func (n *Node) routes() []apiserver.Route {
 	own := []apiserver.Route{
 		apiserver.Handle(api.OpEvents, n.events),
 		apiserver.Handle(api.OpDoctor, n.doctor),
-		apiserver.Handle(api.OpTestAlerts, n.alerts.test),
+		apiserver.Handle(api.OpTestAlerts, n.alerts.Test),
 		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
 		apiserver.HandleStream(api.OpRecover, n.recover),
 		leader.Handle(n.leaders, api.OpReplicate, n.replicate),
@@ -57,7 +56,7 @@ func (n *Node) routes() []apiserver.Route {
 			return n.state().WithoutSecrets(), nil
 		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
-		apiserver.Handle(peerapi.OpShutdown, n.shutdownView),
+		apiserver.Handle(peerapi.OpShutdown, n.shutdown.View),
 		apiserver.Handle(peerapi.OpProgress, func(context.Context, api.None) (peerapi.Progress, error) {
 			return n.cluster.Progress(), nil
 		}),
@@ -72,7 +71,7 @@ func (n *Node) routes() []apiserver.Route {
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
 		apiserver.HandleNamed(peerapi.OpDeliver,
 			func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
-				return n.alerts.deliver(ctx, channel, &m), nil
+				return n.alerts.Deliver(ctx, channel, &m), nil
 			}),
 		apiserver.Handle(failoverapi.OpPublish, n.publish),
 		apiserver.HandleNamed(failoverapi.OpStorage,
@@ -127,7 +126,7 @@ func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.Recov
 	}
 
 	if request.Do && caller.Party.Remote() {
-		if err := n.checkRemoteRecovery(r.Context()); err != nil {
+		if err := n.commands.CheckRemoteRecovery(r.Context()); err != nil {
 			apiserver.Answer(w, nil, err)
 			return
 		}
@@ -138,19 +137,6 @@ func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.Recov
 
 	// The node may be about to restart and close its connections.
 	_ = http.NewResponseController(w).Flush()
-}
-
-// checkRemoteRecovery returns an error if locked snapshots forbid a recovery from outside the
-// nodes.
-func (n *Node) checkRemoteRecovery(ctx context.Context) error {
-	// At the zero time, every lock is in effect.
-	hasLocks := n.state().CheckRemoteRecovery(time.Time{}) != nil
-	if !hasLocks {
-		return nil
-	}
-
-	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
-	return n.state().CheckRemoteRecovery(agreed)
 }
 
 // command implements peerapi.OpCommand.
@@ -205,116 +191,7 @@ func (n *Node) events(ctx context.Context, options api.EventOptions) ([]event.Ev
 
 // Do implements workflow.Cluster.
 func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
-	if err := cmd.Check(); err != nil {
-		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
-	}
-	if err := n.checkListeners(&cmd); err != nil {
-		return cluster.Result{}, api.Errorf(http.StatusConflict, "%v", err)
-	}
-	if cmd.RebuildCopy != nil {
-		if err := n.checkSpaceToKeep(ctx, cmd.RebuildCopy); err != nil {
-			return cluster.Result{}, err
-		}
-	}
-
-	// The event that records the command says what it changes.
-	cmd.Description = n.state().DescribeChanges(&cmd)
-	result, err := n.doUnlessLocked(ctx, requester, cmd)
-	if err == nil && result.Error == "" && n.cluster.Applied() < result.Index {
-		apiserver.Warn(ctx, "the change is accepted, but node %s is behind and cannot tell whether it is in effect; "+
-			"see `holdfast status`", n.id.Name)
-	}
-	return result, err
-}
-
-// doUnlessLocked executes a command unless a locked snapshot forbids it. That depends on whether
-// the requester is outside the nodes, and on the time that a majority of the nodes has reached. The
-// first attempt treats every lock as in effect. Only if a lock refuses it is the command repeated
-// with the agreed time. A refusal by the state machine is returned in the result, and not as an
-// error.
-func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
-	// A time from the requester is not trusted. At the zero time, every lock is in effect.
-	cmd.Agreed = time.Time{}
-	cmd.Remote = cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
-
-	if cmd.AddNode != nil {
-		if err := n.checkTokenUse(ctx, requester, cmd.AddNode.Token); err != nil {
-			return cluster.Result{}, err
-		}
-	}
-	if cmd.AddCertificate != nil {
-		if err := n.checkExpiries(ctx); err != nil {
-			return cluster.Result{}, err
-		}
-	}
-
-	result, err := n.cluster.Do(ctx, requester, cmd)
-	if result.Code != cluster.CodeLocked {
-		return result, err
-	}
-
-	// Few commands meet a lock, so only these wait for the other nodes' clocks.
-	cmd.Agreed, err = n.agreedTime(ctx)
-	if err != nil {
-		// Without an agreed time, the refusal stands.
-		result.Error += "; " + err.Error()
-		err = nil
-	} else {
-		result, err = n.cluster.Do(ctx, requester, cmd)
-	}
-
-	if result.Code == cluster.CodeLocked {
-		n.recordEvent(event.Event{Kind: event.Refused, By: requester, Text: result.Error})
-	}
-	return result, err
-}
-
-// checkTokenUse refuses a join token that a locked snapshot has suspended. The state machine does
-// so too, but only from clusterversion.TokensObeyLocks on.
-func (n *Node) checkTokenUse(ctx context.Context, requester, token string) error {
-	// At the zero time every lock is in effect, so a token that passes needs no other node's clock.
-	if n.state().CheckTokenUse(token, time.Time{}) == nil {
-		return nil
-	}
-
-	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
-	err := n.state().CheckTokenUse(token, agreed)
-	if err != nil {
-		n.recordEvent(event.Event{Kind: event.Refused, By: requester, Text: err.Error()})
-	}
-	return err
-}
-
-// expirySlack is how much too early the record of a certificate may be dropped.
-const expirySlack = time.Minute
-
-// checkExpiries returns an error if certificates have expired only by this node's clock. Issuing a
-// certificate drops the records of the expired ones, which locks their bearers out permanently.
-func (n *Node) checkExpiries(ctx context.Context) error {
-	state := n.state()
-	now := n.platform.Now()
-	expired := state.CountExpiredCertificates(now)
-	if expired == 0 {
-		return nil
-	}
-
-	agreed, err := n.agreedTime(ctx)
-	if err != nil && state.IsPair() {
-		return nil // a node of a pair may continue alone, and then has the only clock
-	}
-	confirmed := err == nil && state.CountExpiredCertificates(agreed.Add(expirySlack)) >= expired
-	if confirmed {
-		return nil
-	}
-	return api.Errorf(http.StatusConflict,
-		"no certificate was issued, because most nodes do not confirm the time of node %s (%s); "+
-			"check that they are up, and compare the clocks (`date`)",
-		n.id.Name, now.UTC().Format(time.RFC3339))
-}
-
-// agreedTime returns a time that the clocks of a majority of the nodes have reached.
-func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {
-	return n.peers.AgreedTime(ctx, n.state().Nodes, n.platform.Now())
+	return n.commands.Do(ctx, requester, cmd)
 }
 
 // state returns this node's view of the cluster state.
@@ -357,7 +234,7 @@ func (v clusterView) AwaitState(ctx context.Context) (*cluster.State, error) {
 
 // Do executes a command unless a locked snapshot forbids it.
 func (v clusterView) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
-	return v.node.doUnlessLocked(ctx, requester, cmd)
+	return v.node.commands.DoUnlessLocked(ctx, requester, cmd)
 }
 
 // Next returns a channel that is closed at the next change.

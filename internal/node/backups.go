@@ -138,12 +138,12 @@ func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume,
 	if err := b.node.state().DryRun(command, b.node.platform.Now()); err != nil {
 		return err
 	}
-	return b.node.checkListeners(&command)
+	return b.node.commands.CheckListeners(&command)
 }
 
 // AddVolume implements offsite.Storage.
 func (b *backupStorage) AddVolume(ctx context.Context, by string, add *cluster.AddVolume) error {
-	result, err := b.node.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
+	result, err := b.node.commands.DoUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 			Secrets:   n.secrets.Open,
 			Status:    fullStatusOf(n),
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
-			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
+			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.RecentFailovers(), nil },
 			Metrics: func(w io.Writer) error {
 				return metrics.Write(w, collectorsOf(n)...)
 			},

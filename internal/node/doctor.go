@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/limits"
 	"holdfast/internal/raft/durable"
 )
 
@@ -16,10 +17,10 @@ import (
 func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	state := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
-	cfg.Cache = uint64(cacheBytes(n.local, n.memory))
+	cfg.Cache = uint64(limits.CacheBytes(n.local, n.memory))
 	cfg.MemoryLimit = uint64(n.memory.Limit())
-	cfg.MemoryProblem = memory.Check(cfg.MemoryLimit, durable.IsWitness(n.id.Node), countVolumes(n.state(), n.id.Node))
 	cfg.Witness = durable.IsWitness(n.id.Node)
+	cfg.MemoryProblem = memory.Check(cfg.MemoryLimit, cfg.Witness, limits.CountVolumes(state, n.id.Node))
 
 	// The checks would wait for a disk that hangs. The alerts report those that are left out.
 	cfg.Disks = make(map[string]string)

@@ -25,14 +25,14 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.diskFaults(),
 		n.replicas.NodeFaults(),
 		n.crowdFaults(state),
-		n.returnedNodes.faults(),
+		n.abandoned.Faults(),
 		n.addressFaults(),
-		n.movedNodes.faults(),
+		n.newAddresses.Faults(),
 		n.lockerFaults(),
 		n.pair.Faults(state),
 		n.groupVolumes.Faults(n.id.Name),
 		n.settingFaults(state),
-		n.alerts.notifier.Faults(n.id.Name),
+		n.alerts.Faults(),
 		n.jobFaults(),
 	)
 }

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/web"
@@ -32,7 +33,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
-	"holdfast/internal/cluster/right"
 	"holdfast/internal/failover/groupcontrol"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/failover/paircontrol"
@@ -40,17 +40,26 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/node/abandoned"
 	"holdfast/internal/node/admission"
+	"holdfast/internal/node/alerting"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/commands"
+	"holdfast/internal/node/confirm"
 	"holdfast/internal/node/disk"
 	"holdfast/internal/node/diskadmin"
 	"holdfast/internal/node/disklist"
+	"holdfast/internal/node/gatekeeper"
 	"holdfast/internal/node/groupvolumes"
+	"holdfast/internal/node/limits"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/raftpeers"
+	"holdfast/internal/node/readdress"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/replicas"
 	"holdfast/internal/node/secretstore"
 	"holdfast/internal/node/servecheck"
+	"holdfast/internal/node/shutdownview"
 	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
@@ -95,21 +104,22 @@ type Node struct {
 	outages         *outage.Recorder
 	groupController *groupcontrol.Controller
 	pair            *paircontrol.Controller
+	commands        *commands.Submitter
 	joinService     *admission.Service
 	peers           *peers.Peers
 	portmap         *portmap.Server
 	keyring         *keyring.Ring
-	raftPeers       *raftPeers
-	gatekeeper      *gatekeeper
+	raftPeers       *raftpeers.List
+	gatekeeper      *gatekeeper.Gatekeeper
 	nodePorts       *nodeport.Ports
 	problems        *report.Problems
 	jobGuard        *quarantine.Guard
 	asker           *report.Asker
 	usage           *report.Usage
-	shuttingDown    atomic.Bool // the machine has announced its shutdown
-	alerts          *alerts
-	returnedNodes   *returnedNodes
-	movedNodes      *movedNodes
+	shutdown        *shutdownview.Viewer
+	alerts          *alerting.Service
+	abandoned       *abandoned.Watcher
+	newAddresses    *readdress.Finder
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
 	secrets         secretstore.Store
@@ -236,8 +246,8 @@ func runOnce(
 	node.offsite.Stored = node.secrets.Open
 	node.meters = activity.NewRecorder(log)
 	node.neighbors = monitor.NewNeighbors(node.platform, volumeHost{node: node}.Run, log)
-	node.memory = planMemory(local, node.resources().Memory, tuning.Resources == nil /* ownsProcess */)
-	node.caches = volumeserver.NewCaches(cacheBytes(local, node.memory))
+	node.memory = limits.PlanMemory(local, node.resources().Memory, tuning.Resources == nil /* ownsProcess */)
+	node.caches = volumeserver.NewCaches(limits.CacheBytes(local, node.memory))
 	defer func() {
 		if err := node.network.Close(); err != nil {
 			log.Warn("failed to unsubscribe from network events", "err", err)
@@ -431,7 +441,7 @@ func (n *Node) open() error {
 	}
 
 	n.assemble()
-	logMemory(n.log, n.local, n.memory, durable.IsWitness(n.id.Node), countVolumes(n.state(), n.id.Node))
+	limits.LogMemory(n.log, n.local, n.memory, durable.IsWitness(n.id.Node), limits.CountVolumes(n.state(), n.id.Node))
 
 	// The ledger is written before any cluster state, so a node with state must have one.
 	if n.ledger.Missing && n.cluster.HasHistory() {
@@ -447,16 +457,19 @@ func (n *Node) open() error {
 		return err
 	}
 
-	n.raftPeers = &raftPeers{self: n.id.Node, cluster: n.cluster, peers: n.peers}
-	n.raftPeers.startFrom(hints)
-	n.gatekeeper = &gatekeeper{ctx: n.ctx, cluster: n.cluster, newcomers: n.raftPeers, clock: n.platform}
-	n.creds.Revoked = n.gatekeeper.failsHandshake
+	n.raftPeers = raftpeers.New(raftpeers.Config{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers}, hints)
+	n.gatekeeper = gatekeeper.New(n.ctx, gatekeeper.Config{
+		Cluster:   n.cluster,
+		RaftPeers: n.raftPeers,
+		Clock:     n.platform,
+	})
+	n.creds.Revoked = n.gatekeeper.FailsHandshake
 
 	listener, err := listenPeers(n.ctx, n.local.Listen)
 	if err != nil {
 		return err
 	}
-	n.mux = link.Listen(listener, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
+	n.mux = link.Listen(listener, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.gatekeeper.Authorize})
 
 	// The transport starts with the other nodes that were members when this one joined. A dial
 	// to an address that one of them has left since would hang for seconds.
@@ -482,13 +495,11 @@ func (n *Node) open() error {
 	}
 	n.ticks.Together = n.transport.Together
 	n.ticks.Before = n.tuning.BeforeTick
-	n.raftPeers.transport = n.transport
 
 	n.relayed, err = n.cluster.RelayedTransport(n.mux.Listener(link.ProtoRelayedRaft), n.dialRelayed)
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
-	n.raftPeers.relayed = n.relayed
 
 	if err := n.cluster.Join(n.transport, n.relayed, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
@@ -500,6 +511,15 @@ func (n *Node) open() error {
 func (n *Node) assemble() {
 	n.features = n.listFeatures()
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
+	n.commands = commands.New(commands.Config{
+		Name:         n.id.Name,
+		Health:       n.local.Health,
+		Cluster:      n.cluster,
+		Peers:        n.peers,
+		Clock:        n.platform,
+		Note:         n.recordEvent,
+		CheckRebuild: n.checkSpaceToKeep,
+	})
 	n.replicas = replicas.New(n.ctx, replicas.Config{
 		Identity:     n.id,
 		Cluster:      n.cluster,
@@ -521,7 +541,7 @@ func (n *Node) assemble() {
 		Cluster:      n,
 		Settings:     n.settings,
 		Overrides:    n.overrides,
-		AgreedTime:   n.agreedTime,
+		AgreedTime:   n.commands.AgreedTime,
 		RecordEvent:  n.recordEvent,
 		IsMountPoint: n.tuning.IsMountPoint,
 	})
@@ -534,13 +554,35 @@ func (n *Node) assemble() {
 		Cluster: n.cluster,
 		Peers:   n.peers,
 		Keys:    n.vault.ClusterKey,
-		Do:      n.doUnlessLocked,
+		Do:      n.commands.DoUnlessLocked,
 	}
-	n.alerts = n.newAlerts()
-	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
+	n.alerts = alerting.New(alerting.Config{
+		Identity:  n.id,
+		Data:      n.local.Data,
+		NotifyDir: n.local.NotifyDir(),
+		Cluster:   n.cluster,
+		Peers:     n.peers,
+		Status:    n.Status,
+		Sender:    notify.Sender{Stored: n.secrets.Open},
+		Log:       n.log,
+	})
+	n.abandoned = abandoned.New(abandoned.Config{Name: n.id.Name, State: n.state, Dialer: n.dialer, Log: n.log})
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)
 	n.login = login.New(n.vault.ClusterKey, n.state)
-	n.movedNodes = &movedNodes{id: n.id, data: n.local.Data, cluster: n.cluster, peers: n.peers, log: n.log}
+	n.newAddresses = readdress.New(readdress.Config{
+		Identity: n.id,
+		Data:     n.local.Data,
+		Cluster:  n.cluster,
+		Peers:    n.peers,
+		Log:      n.log,
+	})
+	n.shutdown = shutdownview.New(shutdownview.Config{
+		Self:  n.id.Node,
+		Name:  n.id.Name,
+		State: n.state,
+		Peers: n.peers,
+		Pace:  n.pace,
+	})
 	n.preparePage()
 
 	n.nodePorts = nodeport.New(nodeport.Config{
@@ -601,7 +643,7 @@ func (n *Node) assemble() {
 		NewEpoch:     n.replicas.NewEpoch,
 		Device:       n.groupDevice,
 		TimeLog:      n.usage.TimeLog,
-		CacheBytes:   groupCacheBytes(n.local, n.memory),
+		CacheBytes:   limits.GroupCacheBytes(n.local, n.memory),
 		Log:          n.log,
 	})
 
@@ -639,12 +681,12 @@ func (n *Node) serve() error {
 	if err != nil {
 		return err
 	}
-	routes := confirmFirst(n.cluster, n.routes())
+	routes := confirm.First(n.cluster, n.routes())
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 
 	remote := n.mux.Listener(link.ProtoAPI)
-	guarded := n.gatekeeper.guard(web.HideFromReaders(routes, n.state))
-	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, guarded, n.caller, n.log)) })
+	guarded := n.gatekeeper.Guard(web.HideFromReaders(routes, n.state))
+	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, guarded, n.gatekeeper.Caller, n.log)) })
 
 	n.serveJoins()
 	if err := n.serveHealth(); err != nil {
@@ -690,11 +732,11 @@ func (n *Node) startLoops() {
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(func() { n.usage.Run(n.ctx) })
-	n.work.Go(n.alerts.watch)
-	n.work.Go(func() { n.alerts.notifier.Run(n.ctx) })
+	n.work.Go(func() { n.alerts.Watch(n.ctx) })
+	n.work.Go(func() { n.alerts.RecordDeliveries(n.ctx) })
 	n.work.Go(n.watchFile)
-	n.work.Go(func() { n.returnedNodes.watch(n.ctx) })
-	n.work.Go(func() { n.movedNodes.watch(n.ctx) })
+	n.work.Go(func() { n.abandoned.Run(n.ctx) })
+	n.work.Go(func() { n.newAddresses.Run(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
@@ -703,52 +745,6 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { n.groupController.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
 	n.work.Go(func() { systemd.RunWatchdog(n.ctx, n.log, n.checkAlive) })
-}
-
-// protocolRights maps each protocol on the node's port to the right that it requires.
-var protocolRights = map[string]right.Right{
-	link.ProtoRaft:        right.Vote,
-	link.ProtoNFS:         right.Forward,
-	link.ProtoRelay:       right.Vote,
-	link.ProtoRelayedRaft: right.Vote,
-	link.ProtoAPI:         right.Status,
-}
-
-// authorize returns an error if the holder of a certificate may not use a protocol.
-func (n *Node) authorize(peer identity.Peer, proto string) error {
-	if err := n.gatekeeper.admit(peer, proto); err != nil {
-		return err
-	}
-
-	// A mirror sends its changes through the API, although it may not query the status.
-	party := n.state().PartyOf(peer)
-	if proto == link.ProtoAPI && party.CheckRight(right.Mirror) == nil {
-		return nil
-	}
-	return party.CheckRight(protocolRights[proto])
-}
-
-// caller identifies the API client on a connection to the node's port.
-func (n *Node) caller(conn net.Conn) apiserver.Caller {
-	linkConn, ok := conn.(*link.Conn)
-	if !ok {
-		return apiserver.Caller{Name: "unknown"}
-	}
-
-	peer := linkConn.Peer()
-	caller := apiserver.Caller{Name: peer.String(), Node: peer.Node, Party: n.state().PartyOf(peer), Certificate: peer}
-	if peer.Kind == identity.KindNode {
-		caller.Credential.Nodes[0] = peer.Node
-	} else {
-		caller.Credential.Serial = peer.Serial
-	}
-	if peer.Kind == identity.KindAdmin || peer.Kind == identity.KindReader {
-		caller.Serial = peer.Serial
-	}
-	if peer.Kind == identity.KindMirror {
-		caller.Mirror = peer.Name
-	}
-	return caller
 }
 
 // dialRaft connects to another node for Raft traffic.
@@ -934,7 +930,7 @@ func (n *Node) wait() {
 	}
 
 	if n.alerts != nil {
-		n.alerts.notifier.Close()
+		n.alerts.Close()
 	}
 	if n.nodePorts != nil {
 		n.nodePorts.Wait()
@@ -964,3 +960,14 @@ func (n *Node) mute() {
 		n.log.Warn("failed to close the connections to other nodes", "err", err)
 	}
 }
+
+// resources returns what the kernel says about the process's memory, CPU and pressure at present.
+func (n *Node) resources() resources.Sample {
+	if n.tuning.Resources != nil {
+		return n.tuning.Resources()
+	}
+	return resources.OS()
+}
+
+// maxConns returns how many clients may be connected to a volume on this node.
+func (n *Node) maxConns() int { return limits.MaxConns(n.local, n.memory) }

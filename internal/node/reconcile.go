@@ -27,7 +27,7 @@ func (n *Node) follow() {
 // reconcile is one round of follow.
 func (n *Node) reconcile() {
 	state, index := n.cluster.StateAndIndex()
-	n.raftPeers.updateTransport(n.ctx, state)
+	n.raftPeers.Update(n.ctx, state, n.transport, n.relayed)
 	if state.ID == "" {
 		return // there is no state yet
 	}
@@ -74,6 +74,6 @@ func (n *Node) lockerFaults() []api.Fault {
 
 // disconnectRefused closes the connections of the peers that state refuses.
 func (n *Node) disconnectRefused(state *cluster.State) {
-	n.mux.Disconnect(n.gatekeeper.evicts)
+	n.mux.Disconnect(n.gatekeeper.Evicts)
 	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.Rotation.IsOld(peer.Generation) })
 }

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
-	"holdfast/internal/node"
+	"holdfast/internal/node/gatekeeper"
 	"holdfast/test/nodetest"
 )
 
@@ -84,7 +84,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 		}
 
 		// Joining takes a token, not a certificate (TestJoinRefused).
-		for proto := range node.ProtocolRights {
+		for proto := range gatekeeper.ProtocolRights {
 			if proto == link.ProtoRaft || proto == link.ProtoAPI {
 				continue
 			}

@@ -34,8 +34,8 @@ var routes = func() []apiserver.Route {
 }()
 
 const (
-	reached  = 0 // the status of a request that reached the backend
-	commands = "POST " + peerapi.Prefix + "/commands"
+	reached      = 0 // the status of a request that reached the backend
+	commandRoute = "POST " + peerapi.Prefix + "/commands"
 )
 
 // send returns the HTTP status of a request for a route's pattern, or reached if the handler
@@ -76,7 +76,7 @@ func checkCommands(t *testing.T, from apiserver.Caller) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			check(t, from, commands, string(body), http.StatusForbidden)
+			check(t, from, commandRoute, string(body), http.StatusForbidden)
 		}
 	}
 }
@@ -94,10 +94,10 @@ func TestWitnessCallsEverything(t *testing.T) {
 	}
 
 	checkCommands(t, witness)
-	check(t, witness, commands, `{"report_node":{"number":3}}`, reached)
-	check(t, witness, commands, `{"report_node":{"number":1}}`, http.StatusForbidden)
+	check(t, witness, commandRoute, `{"report_node":{"number":3}}`, reached)
+	check(t, witness, commandRoute, `{"report_node":{"number":1}}`, http.StatusForbidden)
 	oversized := `{"report_node":{"number":3,"release":"` + strings.Repeat("x", 20_000) + `"}}`
-	check(t, witness, commands, oversized, http.StatusBadRequest)
+	check(t, witness, commandRoute, oversized, http.StatusBadRequest)
 
 	// The request claims to be by root, which must not be believed of a witness.
 	var name string
@@ -128,7 +128,7 @@ func TestCertificatesStayPublic(t *testing.T) {
 	}
 
 	checkCommands(t, admin)
-	check(t, apiserver.Caller{Party: cluster.PartyLocal}, commands, `{"add_node":{}}`, http.StatusForbidden)
+	check(t, apiserver.Caller{Party: cluster.PartyLocal}, commandRoute, `{"add_node":{}}`, http.StatusForbidden)
 }
 
 func TestEveryOperationHasARoute(t *testing.T) {

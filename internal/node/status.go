@@ -109,7 +109,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 	for i := range state.Nodes {
 		status.Nodes = append(status.Nodes, n.nodeStatus(state, &state.Nodes[i], &group, disks))
 	}
-	n.movedNodes.describe(&status)
+	n.newAddresses.Describe(&status)
 
 	status.Holds = report.Holds(state)
 	status.Groups = n.groupController.Status(state)

@@ -12,7 +12,9 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/confirm"
 	"holdfast/internal/node/disk"
+	"holdfast/internal/node/limits"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/volumeserver"
@@ -28,7 +30,7 @@ func (h volumeHost) State() *cluster.State { return h.node.state() }
 
 // Confirm implements volumeserver.Host.
 func (h volumeHost) Confirm(ctx context.Context) (cluster.Confirmed, error) {
-	return h.node.cluster.Confirm(ctx, readTimeout)
+	return h.node.cluster.Confirm(ctx, confirm.ReadTimeout)
 }
 
 // Note implements volumeserver.Host.
@@ -49,7 +51,9 @@ func (h volumeHost) Do(ctx context.Context, by string, cmd cluster.Command) (clu
 }
 
 // AgreedTime implements volumeserver.Host.
-func (h volumeHost) AgreedTime(ctx context.Context) (time.Time, error) { return h.node.agreedTime(ctx) }
+func (h volumeHost) AgreedTime(ctx context.Context) (time.Time, error) {
+	return h.node.commands.AgreedTime(ctx)
+}
 
 // Run implements volumeserver.Host.
 func (h volumeHost) Run(f func(ctx context.Context)) {
@@ -125,7 +129,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, home *disk.Disk) *volumeserver.
 		Features:        n.features,
 		MaxConns:        n.maxConns(),
 		InflightBytes:   int(n.local.Limits.InflightBytes),
-		Volumes:         countVolumes(n.state(), n.id.Node),
+		Volumes:         limits.CountVolumes(n.state(), n.id.Node),
 		Caches:          n.caches,
 		Keyring:         n.keyring,
 		Platform:        n.platform,

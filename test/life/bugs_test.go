@@ -31,7 +31,7 @@ var bugs = map[string][]edit{
 		returning("internal/server/volumeserver/settings.go", "confirm(ctx context.Context) error {", "nil"),
 	},
 	"unconfirmed requests": {
-		returning("internal/node/confirm.go", "w http.ResponseWriter, r *http.Request) error {", "nil"),
+		returning("internal/node/confirm/confirm.go", "w http.ResponseWriter, r *http.Request) error {", "nil"),
 		returning("internal/cluster/credential.go", "Check(s *State) error {", "nil"),
 	},
 	"hidden lag": {

@@ -15,6 +15,7 @@ var givesUp = regexp.MustCompile("`holdfast (node (replace|confirm-off)|recover|
 // on which they do so. Package alert has its own test, and help texts describe rather than advise.
 var adviceEvidence = map[string]string{
 	"admin/drill/scratch.go":          "the drill has just added that export, under a new name",
+	"admin/redundancy/retire.go":      "checksums have failed",
 	"admin/workflow/access.go":        "the node has no connection, and the administrator wants to replace it",
 	"admin/workflow/repair.go":        "api.NodeStatus.Gone",
 	"admin/workflow/rotation.go":      "the node has never reported to the cluster",
@@ -36,7 +37,7 @@ var adviceEvidence = map[string]string{
 	"node/recovery/plan.go":           "a recovery was requested, and no election has succeeded",
 	"server/auditlog/replicas.go":     "the leaving copy does not respond, and no other has supplied the records",
 	"server/volumeserver/damage.go":   "the disk has returned bad data",
-	"server/volumeserver/retire.go":   "checksums have failed, and api.NodeStatus.Gone",
+	"server/volumeserver/retire.go":   "api.NodeStatus.Gone",
 	"storage/ledger/ledger.go":        "the node cannot read its own ledger",
 	"volume/dataset/snapshot.go":      "the clone has stalled for lack of space",
 }

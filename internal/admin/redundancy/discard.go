@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// MayGiveUp answers whether a node's copy, which is on a failed disk, may be given up. volume is nil
-// if the status lacks it.
+// MayGiveUp answers whether a node's copy, which is on a failed disk, may be given up. volume is
+// nil if the status lacks it.
 func MayGiveUp(volume *api.VolumeStatus, node string) Answer {
 	if volume == nil || !volume.Serving || volume.Leader == node {
 		return no("no other node serves the volume")

@@ -27,8 +27,8 @@
 //   - A restart is allowed when all other copies work, even if they are no majority. Waiting would
 //     not improve on that, and a volume with one or two copies could never change its disk. A
 //     stopped node may stay away, so MayStop makes no such exception.
-//   - Nobody confirms an automatic rebuild, so all other members must be above suspicion, and a
-//     majority is not enough.
+//   - No administrator confirms an automatic rebuild, so all other members must be above suspicion,
+//     and a majority is not enough.
 //   - A failed disk's copy is already out of service. Giving it up needs only proof that it is not
 //     the last current one: another node serves the volume.
 //   - The removal of a working copy destroys the only source from which unnoticed damage in the

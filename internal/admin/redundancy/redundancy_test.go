@@ -165,7 +165,7 @@ func TestMayGiveUpOrRebuild(t *testing.T) {
 		{"the others are healthy", fault(api.FaultDamaged, "c"), "", ""},
 		{"it has stopped", silent("c"), "", ""},
 		{"it leads", func(w *world) { w.live.Leader = "c" }, notServed, notServed},
-		{"nobody serves", func(w *world) { w.live.Serving = false }, notServed, notServed},
+		{"no node serves", func(w *world) { w.live.Serving = false }, notServed, notServed},
 		{"it is ahead", fault(api.FaultAhead, "c"), "", "has data that the others lack"},
 		{"another is behind", behind("b"), "", "node b is behind"},
 		{"another is damaged", fault(api.FaultDamaged, "b"), "", "node b has a fault"},

@@ -1,4 +1,4 @@
-package node
+package shutdownview
 
 import (
 	"net/netip"

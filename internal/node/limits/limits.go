@@ -1,4 +1,6 @@
-package node
+// Package limits derives a node's limits on memory, caches and connections from its configuration
+// file and its machine.
+package limits
 
 import (
 	"log/slog"
@@ -25,17 +27,9 @@ const (
 	maxDefaultConns = 1 << 16
 )
 
-// resources returns what the kernel says about the process's memory, CPU and pressure at present.
-func (n *Node) resources() resources.Sample {
-	if n.tuning.Resources != nil {
-		return n.tuning.Resources()
-	}
-	return resources.OS()
-}
-
-// planMemory divides the memory that the node may use. If the node has its process to itself, it
+// PlanMemory divides the memory that the node may use. If the node has its process to itself, it
 // also sets the limits of the process.
-func planMemory(local *config.Local, available resources.Memory, ownsProcess bool) *memory.Plan {
+func PlanMemory(local *config.Local, available resources.Memory, ownsProcess bool) *memory.Plan {
 	settings := memory.Settings{Conns: local.Limits.Connections}
 	if local.SetsInflightBytes() {
 		settings.InflightBytes = int(min(local.Limits.InflightBytes, math.MaxInt/8))
@@ -54,23 +48,23 @@ func planMemory(local *config.Local, available resources.Memory, ownsProcess boo
 	return plan
 }
 
-// cacheBytes returns the size of the cache that the node's volumes share.
-func cacheBytes(local *config.Local, plan *memory.Plan) int64 {
+// CacheBytes returns the size of the cache that the node's volumes share.
+func CacheBytes(local *config.Local, plan *memory.Plan) int64 {
 	if local.SetsCache() {
 		return int64(local.Cache)
 	}
 	return int64(plan.Cache(int(local.Cache)))
 }
 
-// groupCacheBytes returns the size of the cache that each storage of a failover group has. It does
+// GroupCacheBytes returns the size of the cache that each storage of a failover group has. It does
 // not grow with the memory, because any number of groups may come to the node.
-func groupCacheBytes(local *config.Local, plan *memory.Plan) int64 {
-	return min(cacheBytes(local, plan), int64(local.Cache))
+func GroupCacheBytes(local *config.Local, plan *memory.Plan) int64 {
+	return min(CacheBytes(local, plan), int64(local.Cache))
 }
 
-// countVolumes returns the number of volumes that the cluster assigns to a node, or that a
+// CountVolumes returns the number of volumes that the cluster assigns to a node, or that a
 // failover group may bring to it.
-func countVolumes(state *cluster.State, node uint64) (count int) {
+func CountVolumes(state *cluster.State, node uint64) (count int) {
 	for i := range state.Volumes {
 		if vol := &state.Volumes[i]; vol.OnGroup() || slices.Contains(vol.Members, node) {
 			count++
@@ -79,9 +73,9 @@ func countVolumes(state *cluster.State, node uint64) (count int) {
 	return count
 }
 
-// logMemory logs how much memory the node has, and what does not fit in it. The node starts anyway,
+// LogMemory logs how much memory the node has, and what does not fit in it. The node starts anyway,
 // because it may well carry a light load, and its volumes need its vote.
-func logMemory(log *slog.Logger, local *config.Local, plan *memory.Plan, witness bool, volumes int) {
+func LogMemory(log *slog.Logger, local *config.Local, plan *memory.Plan, witness bool, volumes int) {
 	limit := uint64(plan.Limit())
 	log = log.With("memory", humanize.IBytes(limit))
 	if err := memory.Check(limit, witness, volumes); err != nil {
@@ -92,7 +86,7 @@ func logMemory(log *slog.Logger, local *config.Local, plan *memory.Plan, witness
 		return
 	}
 
-	cache := uint64(cacheBytes(local, plan))
+	cache := uint64(CacheBytes(local, plan))
 	log.Info("all volumes share one cache", "size", humanize.IBytes(cache))
 	if local.SetsCache() && cache > limit/4 {
 		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file")
@@ -103,12 +97,12 @@ func logMemory(log *slog.Logger, local *config.Local, plan *memory.Plan, witness
 	}
 }
 
-// maxConns returns how many clients may be connected to a volume on this node.
-func (n *Node) maxConns() int {
-	if configured := n.local.Limits.Connections; configured != 0 {
+// MaxConns returns how many clients may be connected to a volume on this node.
+func MaxConns(local *config.Local, plan *memory.Plan) int {
+	if configured := local.Limits.Connections; configured != 0 {
 		return configured
 	}
-	return connsFor(uint64(n.memory.Limit()), inbound.DescriptorsForConns())
+	return connsFor(uint64(plan.Limit()), inbound.DescriptorsForConns())
 }
 
 // connsFor returns the connection limit for the given bytes of memory and number of file

@@ -1,4 +1,6 @@
-package node
+// Package confirm keeps the API's requests from being served by an outdated cluster state. It
+// decides which of them must wait until the node has caught up with the cluster's leader.
+package confirm
 
 import (
 	"errors"
@@ -14,9 +16,9 @@ import (
 	"holdfast/internal/node/clustergroup"
 )
 
-// readTimeout is how long a request that can do without it waits for the confirmation that this
+// ReadTimeout is how long a request that can do without it waits for the confirmation that this
 // node's cluster state is current. It is short, because people read when something is wrong.
-const readTimeout = time.Second
+const ReadTimeout = time.Second
 
 // need says what a request needs of this node's cluster state.
 type need int
@@ -40,7 +42,7 @@ func needOf(op *api.Operation, caller apiserver.Caller, header http.Header) need
 	switch {
 	case op == api.OpTunnel.Operation && caller.Credential.Session == "":
 		// A failover must not wait for the cluster's group. The volume's settings list the tokens
-		// that may open a tunnel; see tunnelServer.
+		// that may open a tunnel; see package tunnel.
 		return needsNothing
 	case op == peerapi.OpCommand.Operation:
 		return needsNothing // the state machine decides
@@ -62,9 +64,9 @@ func needOf(op *api.Operation, caller apiserver.Caller, header http.Header) need
 	return needsCurrent
 }
 
-// confirmFirst returns routes that bring this node's cluster state up to date before they serve a
+// First returns routes that bring this node's cluster state up to date before they serve a
 // request, as far as the request needs it, and then check the caller's credential again.
-func confirmFirst(member *clustergroup.Member, routes []apiserver.Route) []apiserver.Route {
+func First(member *clustergroup.Member, routes []apiserver.Route) []apiserver.Route {
 	var guarded []apiserver.Route
 	for _, route := range routes {
 		serve := func(w http.ResponseWriter, r *http.Request) {
@@ -89,7 +91,7 @@ func confirmFor(member *clustergroup.Member, op *api.Operation, w http.ResponseW
 		// The state as it is may still know that the credential was withdrawn.
 
 	case prefersCurrent:
-		_, err := member.Confirm(ctx, readTimeout)
+		_, err := member.Confirm(ctx, ReadTimeout)
 		isRoot := !caller.Party.Remote() && caller.Node == 0
 		if errors.Is(err, clustergroup.ErrBehind) && !isRoot {
 			return err // what this node lacks may be the caller's revocation

@@ -1,4 +1,6 @@
-package node
+// Package shutdownview tells a machine that is shutting down who has mounted which volumes. Package
+// admin/shutdown decides from that how long its node must keep running.
+package shutdownview
 
 import (
 	"context"
@@ -6,26 +8,47 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/shutdown"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
-// shutdownView implements peerapi.OpShutdown.
-func (n *Node) shutdownView(ctx context.Context, announce bool) (shutdown.View, error) {
+// Config configures a Viewer.
+type Config struct {
+	Self  uint64
+	Name  string
+	State func() *cluster.State
+	Peers *peers.Peers
+	Pace  *pace.Meter
+}
+
+// Viewer answers for one node. It is safe for concurrent use.
+type Viewer struct {
+	cfg          Config
+	shuttingDown atomic.Bool // the machine has announced its shutdown
+}
+
+// New returns a Viewer.
+func New(cfg Config) *Viewer { return &Viewer{cfg: cfg} }
+
+// View implements peerapi.OpShutdown.
+func (v *Viewer) View(ctx context.Context, announce bool) (shutdown.View, error) {
 	if announce {
-		n.shuttingDown.Store(true)
+		v.shuttingDown.Store(true)
 	}
 
-	state := n.state()
+	state := v.cfg.State()
 	hosts := nodeHosts(ctx, state)
-	view := shutdown.View{Self: shutdown.Machine{Node: n.id.Name, ShuttingDown: n.shuttingDown.Load()}}
+	view := shutdown.View{Self: shutdown.Machine{Node: v.cfg.Name, ShuttingDown: v.shuttingDown.Load()}}
 	for i := range state.Volumes {
 		spec := &state.Volumes[i].Spec
 		volume := shutdown.Volume{Name: spec.Name, Servers: serversOf(spec, hosts)}
@@ -43,7 +66,7 @@ func (n *Node) shutdownView(ctx context.Context, announce bool) (shutdown.View, 
 		view.Self.Mounts = append(view.Self.Mounts, mount.Volume)
 	}
 	if announce {
-		view.Others = n.otherMachines(ctx, state)
+		view.Others = v.otherMachines(ctx, state)
 	}
 	return view, nil
 }
@@ -85,14 +108,14 @@ func serversOf(spec *config.VolumeSpec, hosts []netip.Addr) []netip.AddrPort {
 }
 
 // otherMachines asks the other nodes about their machines, and leaves out those that do not answer.
-func (n *Node) otherMachines(ctx context.Context, state *cluster.State) (machines []shutdown.Machine) {
+func (v *Viewer) otherMachines(ctx context.Context, state *cluster.State) (machines []shutdown.Machine) {
 	// A machine that is stopping its programs may be slow.
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second+n.pace.Allowance())
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second+v.cfg.Pace.Allowance())
 	defer cancel()
 
 	answers := wait.Each(state.Nodes, func(node cluster.Node) *shutdown.Machine {
-		peer, err := n.peers.StatusClient(node.Number, "" /* by */)
-		if err != nil || node.Number == n.id.Node {
+		peer, err := v.cfg.Peers.StatusClient(node.Number, "" /* by */)
+		if err != nil || node.Number == v.cfg.Self {
 			return nil
 		}
 
