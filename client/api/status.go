@@ -579,10 +579,12 @@ type Reason struct {
 	Text   string `json:"text"`
 }
 
-// These values of Reason.Code get special treatment in the CLI.
+// These values of Reason.Code get special treatment.
 const (
 	ReasonStandby    = "standby"
 	ReasonCatchingUp = "catching-up"
+	ReasonDiskHangs  = "disk-hangs"
+	ReasonFullDisk   = "full-disk"
 )
 
 // Effect is the consequence of a Reason.

@@ -25,8 +25,9 @@
 //
 //   - A rating tolerates a few seconds of lag, or it would flicker under load. A decision does not.
 //   - A restart is allowed when all other copies work, even if they are no majority. Waiting would
-//     not improve on that, and a volume with one or two copies could never change its disk. A
-//     stopped node may stay away, so MayStop makes no such exception.
+//     not improve on that, and a volume with one or two copies could never change its disk. Nor
+//     does it wait for a copy on a full disk, whose remedy is the same move. A stopped node may
+//     stay away, so MayStop makes neither exception.
 //   - No administrator confirms an automatic rebuild, so all other members must be above suspicion,
 //     and a majority is not enough.
 //   - A failed disk's copy is already out of service. Giving it up needs only proof that it is not

@@ -116,6 +116,19 @@ func TestMayStopOrRestart(t *testing.T) {
 		{"a follower of three", "abc", "b", healthy, "", ""},
 		{"another copy is behind", "abc", "a", behind("c"), "node c is behind", "node c is behind"},
 		{"another copy is silent", "abc", "b", silent("c"), "node c is not responding", "node c is not responding"},
+		{"another copy's disk hangs", "abc", "b", func(w *world) {
+			w.live.Replicas[2].Reasons = []api.Reason{{Code: api.ReasonDiskHangs}}
+		}, "node c is hung", "node c is hung"},
+		{"another copy waits for space", "abc", "b", func(w *world) {
+			w.live.Replicas[2].Reasons = []api.Reason{{Code: api.ReasonDiskHangs}, {Code: api.ReasonFullDisk}}
+		}, "", ""},
+		{"another copy is behind for lack of space", "abc", "b", func(w *world) {
+			behind("c")(w)
+			fault(api.FaultNoSpace, "c")(w)
+		}, "node c is behind", ""},
+		{"a node with a full disk has stopped", "abc", "b", func(w *world) {
+			w.live.Replicas[2] = api.ReplicaStatus{Node: "c", Reasons: []api.Reason{{Code: api.ReasonFullDisk}}}
+		}, "node c is not responding", "node c is not responding"},
 		{"the copy itself is behind", "abc", "c", behind("c"), "", ""},
 		{"one of five is silent", "abcde", "a", silent("c"), "", ""},
 		{"the witness lags", "abw", "a", behind("w"), "", ""},

@@ -29,7 +29,7 @@ func MayStop(status *api.Status, volume *api.VolumeStatus, node string, away []s
 }
 
 // MayRestart answers whether a node may close its copy of a volume and open it again at once. That
-// is so if the other voters are a majority, or if all of them work.
+// is so if the other voters are a majority, or if waiting would bring none of them back.
 func MayRestart(status *api.Status, volume *api.VolumeStatus, node string) Answer {
 	if len(volume.Replicas) == 0 {
 		// Another copy may be restarting at this moment.
@@ -38,10 +38,10 @@ func MayRestart(status *api.Status, volume *api.VolumeStatus, node string) Answe
 
 	// In a pair, the node keeps running, and so does not release its vote.
 	others := countOthers(status, volume, node, nil /* away */)
-	if !others.nodeVotes || others.present >= others.majority() || others.absent == 0 {
+	if !others.nodeVotes || others.present >= others.majority() || others.whyAwaited == "" {
 		return yes
 	}
-	return no("%s", others.whyAbsent)
+	return no("%s", others.whyAwaited)
 }
 
 // tally is the count of a volume's voters other than one node.
@@ -49,6 +49,7 @@ type tally struct {
 	nodeVotes       bool // that node is a voter too
 	present, absent int
 	whyAbsent       string // of the first one that is absent
+	whyAwaited      string // of the first one that is absent although its disk has space
 }
 
 // majority returns the number of votes that the volume needs, if the node is a voter.
@@ -70,22 +71,47 @@ func countOthers(status *api.Status, volume *api.VolumeStatus, node string, away
 			continue
 		}
 
-		answer := Counts(replica, ForMajority)
-		switch {
-		case slices.Contains(away, replica.Node):
-			answer = no("node %s may be stopped too", replica.Node)
-		case Unconfirmed(status, replica.Node):
-			answer = no("node %s is not responding", replica.Node)
-		}
-
+		answer := remains(status, volume, replica, away)
 		if answer.Yes {
 			others.present++
-		} else {
-			others.absent++
-			others.whyAbsent = cmp.Or(others.whyAbsent, answer.Why)
+			continue
+		}
+
+		others.absent++
+		others.whyAbsent = cmp.Or(others.whyAbsent, answer.Why)
+		if !lacksSpace(volume, replica) {
+			others.whyAwaited = cmp.Or(others.whyAwaited, answer.Why)
 		}
 	}
 	return others
+}
+
+// remains answers whether a voter can be relied on to keep voting.
+func remains(status *api.Status, volume *api.VolumeStatus, replica *api.ReplicaStatus, away []string) Answer {
+	// Writes that wait for space look like a hang.
+	hangs := hasReason(replica, api.ReasonDiskHangs) && !lacksSpace(volume, replica)
+
+	switch {
+	case slices.Contains(away, replica.Node):
+		return no("node %s may be stopped too", replica.Node)
+	case Unconfirmed(status, replica.Node):
+		return no("node %s is not responding", replica.Node)
+	case hangs:
+		// The copy stays in sync for as long as its log is written, but that cannot last.
+		return no("the disk of node %s is hung", replica.Node)
+	default:
+		return Counts(replica, ForMajority)
+	}
+}
+
+// lacksSpace reports whether a running node says that the disk of its copy is full.
+func lacksSpace(volume *api.VolumeStatus, replica *api.ReplicaStatus) bool {
+	toldLeader := replica.Active && hasReason(replica, api.ReasonFullDisk)
+	return toldLeader || volume.FaultAt(api.FaultNoSpace, replica.Node) != nil
+}
+
+func hasReason(replica *api.ReplicaStatus, code string) bool {
+	return slices.ContainsFunc(replica.Reasons, func(reason api.Reason) bool { return reason.Code == code })
 }
 
 // MayHandOver answers whether a node could stop leading a volume, because another one would take

@@ -112,7 +112,7 @@ var descriptions = []struct {
 	{Witness, "witness", "node $node is a witness and holds no data"},
 	{Silent, "silent", "node $node is not responding"},
 	{CatchingUp, api.ReasonCatchingUp, "the copy on node $node is not in sync"},
-	{DiskHangs, "disk-hangs", "the disk of node $node is hung"},
+	{DiskHangs, api.ReasonDiskHangs, "the disk of node $node is hung"},
 	{Rebuilding, "rebuilding", "the copy on node $node is being rebuilt"},
 	{PortTaken, "port-taken", "another program on node $node is using port $port"},
 	{NoNetwork, "no-network", "node $node has no interface in $network"},
@@ -134,7 +134,7 @@ var descriptions = []struct {
 	{Standby, api.ReasonStandby, "node $node is in standby"},
 	{Starved, "starved", "node $node is short of CPU or is being paused"},
 	{SlowDisk, "slow-disk", "the disk of node $node is slow"},
-	{FullDisk, "full-disk", "the disk of node $node is full or nearly full"},
+	{FullDisk, api.ReasonFullDisk, "the disk of node $node is full or nearly full"},
 }
 
 // Explain lists the reasons for the status, the worst first. node names the member, and mount is
