@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/diagnostics"
@@ -530,6 +529,7 @@ func (n *Node) assemble() {
 		ServerConfig: n.volumeConfig,
 		RecordEvent:  n.recordEvent,
 		Connected:    func(node uint64) bool { return n.transport.Connected(node) },
+		Status:       n.clusterStatus,
 		Fail:         n.fail,
 		Go:           n.work.Go,
 	})
@@ -663,13 +663,12 @@ func (n *Node) assemble() {
 		Log:           n.log,
 	})
 
-	status := func(ctx context.Context) api.Status { return n.Status(ctx, false /* local */) }
 	n.recoverer = recovery.New(recovery.Config{
 		Self:          n.id.Node,
 		Name:          n.id.Name,
 		Cluster:       n.cluster,
 		Peers:         n.peers,
-		Status:        status,
+		Status:        n.clusterStatus,
 		Copies:        n.replicas.LastCopies,
 		ContinueAlone: n.continueAlone,
 	})

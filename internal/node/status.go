@@ -26,6 +26,9 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	return collectStatus(ctx, n, local, true /* brief */)
 }
 
+// clusterStatus is Status for the whole cluster.
+func (n *Node) clusterStatus(ctx context.Context) api.Status { return n.Status(ctx, false /* local */) }
+
 // fullStatusOf returns a function like Node.Status that also lists the clients. It is only for
 // callers that show them, because a busy node may take seconds to send thousands of entries.
 func fullStatusOf(n *Node) func(ctx context.Context, local bool) api.Status {

@@ -156,6 +156,10 @@ func TestMayStopOrRestart(t *testing.T) {
 			w.status.Nodes[2].State = api.NodeSilent
 		}, "node c is not responding", "node c is not responding"},
 		{"no leader", "abc", "b", func(w *world) { *w.live = api.VolumeStatus{} }, "", "no leader"},
+		{"no leader for lack of space", "abc", "b", func(w *world) {
+			*w.live = api.VolumeStatus{}
+			fault(api.FaultNoSpace, "c")(w)
+		}, "", ""},
 	} {
 		w := newWorld(tt.nodes)
 		tt.change(w)

@@ -32,7 +32,11 @@ func MayStop(status *api.Status, volume *api.VolumeStatus, node string, away []s
 // is so if the other voters are a majority, or if waiting would bring none of them back.
 func MayRestart(status *api.Status, volume *api.VolumeStatus, node string) Answer {
 	if len(volume.Replicas) == 0 {
-		// Another copy may be restarting at this moment.
+		// Another copy may be restarting at this moment. But copies that lack space may never elect
+		// a leader until they have moved.
+		if anyLacksSpace(status, volume) {
+			return yes
+		}
 		return no("the volume has no leader")
 	}
 
@@ -108,6 +112,19 @@ func remains(status *api.Status, volume *api.VolumeStatus, replica *api.ReplicaS
 func lacksSpace(volume *api.VolumeStatus, replica *api.ReplicaStatus) bool {
 	toldLeader := replica.Active && hasReason(replica, api.ReasonFullDisk)
 	return toldLeader || volume.FaultAt(api.FaultNoSpace, replica.Node) != nil
+}
+
+// anyLacksSpace reports whether a member of a volume without a leader says that a disk is full.
+func anyLacksSpace(status *api.Status, volume *api.VolumeStatus) bool {
+	faults := slices.Clone(volume.Faults)
+	for _, node := range status.Nodes {
+		if slices.Contains(volume.Members, node.Name) {
+			faults = append(faults, node.Faults...)
+		}
+	}
+	return slices.ContainsFunc(faults, func(fault api.Fault) bool {
+		return fault.Kind == api.FaultNoSpace || fault.Kind == api.FaultDiskFull
+	})
 }
 
 func hasReason(replica *api.ReplicaStatus, code string) bool {

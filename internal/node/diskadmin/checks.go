@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/disk"
 	"holdfast/internal/raft/durable"
@@ -149,7 +150,7 @@ func (a *Admin) servedNowhereElse(ctx context.Context, device string) (names []s
 
 	status := a.cfg.Cluster.Status(ctx, false /* local */)
 	for _, vol := range volumes {
-		if live := status.Volume(vol.Spec.Name); live == nil || !live.Serving || live.Leader == status.Node {
+		if !redundancy.MayGiveUp(status.Volume(vol.Spec.Name), status.Node).Yes {
 			names = append(names, vol.Spec.Name)
 		}
 	}

@@ -6,9 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 
-	"holdfast/internal/cluster"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/disk"
 	"holdfast/internal/server/capacity"
@@ -17,39 +16,14 @@ import (
 	"holdfast/internal/storage/ledger"
 )
 
-// keepReason explains why the files of an unassigned replica are kept, and names their volume if
-// known. If mayBeLast is set, the files are kept regardless of their contents, because they may be
-// the only remaining copy.
-type keepReason struct {
-	volume, why string
-	mayBeLast   bool
-}
-
-// keepsFiles reports whether there is a reason. With the zero keepReason, files are deleted.
-func (k keepReason) keepsFiles() bool { return k.why != "" }
-
-// whyKept returns the reason, if any, to keep a node's files when the node leaves a Raft group. vol
-// is the group's volume, or nil if the volume no longer exists.
-func whyKept(state *cluster.State, vol *cluster.Volume, group uint32, node uint64) keepReason {
-	if next := state.RecoveredFrom(group); next != nil {
-		return keepReason{volume: next.Spec.Name, why: "the volume was recovered without it"}
+// mayDelete answers whether the files of this replica, which is unassigned, may be deleted.
+// Otherwise they are set aside.
+func (r *replica) mayDelete() redundancy.Deletion {
+	deletion := redundancy.MayDelete(r.seen.state, r.id, r.manager.self())
+	if r.wasEmpty && !deletion.MayBeLast {
+		deletion.Yes = true // an empty or incomplete copy is not worth keeping
 	}
-	if slices.Contains(state.Abandoned, group) {
-		return keepReason{why: "the volume was abandoned along with the lost nodes", mayBeLast: true}
-	}
-	if vol != nil && slices.Contains(vol.Rebuild, node) && !vol.Discard {
-		return keepReason{volume: vol.Spec.Name, why: "it was rebuilt"}
-	}
-	return keepReason{}
-}
-
-// keepReason returns the reason, if any, to keep the files of this replica, which is unassigned.
-func (r *replica) keepReason() keepReason {
-	kept := whyKept(r.seen.state, r.vol, r.id, r.manager.self())
-	if r.wasEmpty && !kept.mayBeLast {
-		return keepReason{} // an empty or incomplete copy is not worth keeping
-	}
-	return kept
+	return deletion
 }
 
 // discard implements stepDiscard, and reports whether the replica is gone.
@@ -59,7 +33,7 @@ func (r *replica) discard() bool {
 		return false // it has just been removed
 	}
 
-	err = r.manager.dispose(home, r.id, r.keepReason())
+	err = r.manager.dispose(home, r.id, r.mayDelete())
 	if err != nil && r.discardErr == nil {
 		r.log.Error("failed to discard a replica; retrying", "err", err)
 	}
@@ -102,7 +76,7 @@ func (r *replica) forget() bool {
 // dispose takes the directory of a closed replica out of datadir.Volumes. If an administrator has
 // asked for its release, it is released. Otherwise it is set aside if there is a reason to keep it,
 // and else moved to the trash.
-func (m *Manager) dispose(home *disk.Disk, id uint32, kept keepReason) error {
+func (m *Manager) dispose(home *disk.Disk, id uint32, deletion redundancy.Deletion) error {
 	defer m.survey.hold()()
 	defer home.Await()()
 	use, err := home.Acquire()
@@ -122,8 +96,8 @@ func (m *Manager) dispose(home *disk.Disk, id uint32, kept keepReason) error {
 	released, err := home.Dir.ReleaseIfMarked(dir)
 	switch {
 	case err != nil || released:
-	case kept.keepsFiles():
-		err = m.setAside(home, dir, cmp.Or(kept.volume, name), kept.why)
+	case !deletion.Yes:
+		err = m.setAside(home, dir, cmp.Or(deletion.Volume, name), deletion.Why)
 	default:
 		// The fast part goes first, because only dir says where it is.
 		m.discardFastPart(dir)
@@ -213,14 +187,14 @@ func (r *replica) dropLeftover() {
 	other := m.cfg.Disks.Named(name)
 
 	// A replica that has never opened on its new disk may be in a worse state than its leftover.
-	var kept keepReason
+	deletion := redundancy.Deletion{Answer: redundancy.Answer{Yes: true}}
 	if r.member == nil {
-		kept = r.keepReason()
+		deletion = r.mayDelete()
 	}
 
 	log := r.log
 	r.inBackground(name, func() (done bool) {
-		err := m.disposeOfLeftover(other, r.id, kept)
+		err := m.disposeOfLeftover(other, r.id, deletion)
 		r.leftoverIsStuck.Store(err != nil)
 		if err != nil {
 			containDiskError(other, err)
@@ -243,7 +217,7 @@ func (r *replica) dropLeftover() {
 
 // disposeOfLeftover removes a replica's second directory from a disk, which is nil if it is no
 // longer configured. Any fast part stays, because both directories name the same.
-func (m *Manager) disposeOfLeftover(other *disk.Disk, id uint32, kept keepReason) error {
+func (m *Manager) disposeOfLeftover(other *disk.Disk, id uint32, deletion redundancy.Deletion) error {
 	if other == nil {
 		return nil
 	}
@@ -261,8 +235,8 @@ func (m *Manager) disposeOfLeftover(other *disk.Disk, id uint32, kept keepReason
 		return err
 	case dir == "":
 		return syncVolumes(other)
-	case kept.keepsFiles():
-		return m.setAside(other, dir, cmp.Or(kept.volume, name), kept.why)
+	case !deletion.Yes:
+		return m.setAside(other, dir, cmp.Or(deletion.Volume, name), deletion.Why)
 	}
 
 	defer other.DoChoresSoon()

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -65,6 +66,8 @@ type Config struct {
 	RecordEvent func(event.Event)
 	// Connected reports whether this node is in contact with another.
 	Connected func(node uint64) bool
+	// Status returns the status of the whole cluster, for which it asks all nodes.
+	Status func(context.Context) api.Status
 	// Fail stops the node. It must not block.
 	Fail func(error)
 	// Go runs a function in a goroutine for which the node waits when it stops.

@@ -1,15 +1,17 @@
 package replicas
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
+	"holdfast/client/api"
+	"holdfast/internal/admin/redundancy"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -39,6 +41,8 @@ const (
 	moveRounds    = 20
 	// handOverTimeout limits the transfer of leadership before the replica closes.
 	handOverTimeout = 5 * time.Second
+	// newLeaderPoll is how often a move asks afterward whether the replica may close.
+	newLeaderPoll = 100 * time.Millisecond
 )
 
 // move is one attempt to take a route.
@@ -306,18 +310,34 @@ func (m *move) prepare() error {
 		}
 
 		// The replica must not close for a target that is known to hang.
-		if target.Check(m.ctx) == nil && m.whyNotRestart() == "" {
-			break
+		if target.Check(m.ctx) == nil && m.readyToClose() {
+			return m.ctx.Err()
 		}
 	}
+}
 
-	if m.server != nil {
-		limited, cancel := pace.WithTimeout(m.ctx, handOverTimeout)
-		defer cancel()
-		node := m.manager.cfg.Identity.Name
-		m.server.HandOver(limited, "the copy on node "+node+" restarts to change its disk or fast part")
+// readyToClose gives up the replica's leadership, and reports whether the replica may close now.
+func (m *move) readyToClose() bool {
+	if m.whyNotRestart() != "" {
+		return false
 	}
-	return m.ctx.Err()
+	if m.server == nil || m.server.Raft().Status().Role != core.RoleLeader {
+		return true
+	}
+
+	limited, cancel := pace.WithTimeout(m.ctx, handOverTimeout)
+	defer cancel()
+	node := m.manager.cfg.Identity.Name
+	m.server.HandOver(limited, "the copy on node "+node+" restarts to change its disk or fast part")
+
+	// The transfer takes time, and its writes may reveal a hung disk. The new leader needs a moment
+	// to hear from all members, so its first "no" is not final.
+	for m.whyNotRestart() != "" {
+		if !wait.Pause(limited, newLeaderPoll) {
+			return false
+		}
+	}
+	return true
 }
 
 // awaitMayMove waits until it is the turn of this node, and the replica could be restarted.
@@ -374,31 +394,18 @@ func (m *move) whyNotRestart() string {
 		return "the copy has been received"
 	case server.Volume().Predecessor().In(predecessor.Copying, predecessor.Grace):
 		return "the volume has taken over from the other server"
-	case alone || awaitsFencing || m.awaitsVoters(&raft):
+	case alone || awaitsFencing:
 		return "the volume's other nodes are back"
+	case len(raft.Peers) == 0:
+		return "" // there is no other member to ask about
+	}
+
+	clusterStatus := m.manager.cfg.Status(m.ctx)
+	live := cmp.Or(clusterStatus.Volume(m.vol.Spec.Name), &api.VolumeStatus{})
+	if answer := redundancy.MayRestart(&clusterStatus, live, clusterStatus.Node); !answer.Yes {
+		return "the volume can do without this copy (" + answer.Why + ")"
 	}
 	return ""
-}
-
-// awaitsVoters reports whether some voters are absent, and the rest are no majority without this
-// node.
-func (m *move) awaitsVoters(raft *core.Status) bool {
-	var present, absent int
-	for _, voter := range raft.Voters {
-		// Only a leader hears from all replicas. The others know whether their nodes are running.
-		silent := raft.Role == core.RoleLeader && slices.ContainsFunc(raft.Peers, func(peer core.PeerStatus) bool {
-			return peer.ID == voter && !peer.Active
-		})
-
-		switch {
-		case voter == raft.ID:
-		case m.manager.cfg.Connected(voter.Node()) && !silent:
-			present++
-		default:
-			absent++
-		}
-	}
-	return absent > 0 && 2*present <= len(raft.Voters)
 }
 
 // copyInTurn is copyAhead for one move of the node at a time, which keeps a hard disk from seeking,

@@ -33,7 +33,7 @@ package replicas
 //
 //   - discard disposes of a replica that the cluster has taken from this node. The cluster state
 //     that says so must be on disk, or the node could restart as a member without its files. The
-//     directory is kept instead if the cluster may have been wrong (see keepReason), and handed
+//     directory is kept instead if the cluster may have been wrong (see mayDelete), and handed
 //     back if `volume release` has marked it.
 //   - dropLeftover deletes the second directory that a move leaves, on the disk that the ledger
 //     names for that. The replica must have opened with its data on the other disk, or be about to

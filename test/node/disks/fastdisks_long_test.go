@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -260,7 +261,7 @@ func TestFastPartAwaitsMajority(t *testing.T) {
 		c.MustStop(absent)
 		c.AwaitStatus(moving, func(s *api.Status) bool {
 			moves := s.NodeNamed(moving.Name).Disks[0].Moves
-			return len(moves) == 1 && moves[0].Problem == "waiting until the volume's other nodes are back"
+			return len(moves) == 1 && strings.Contains(moves[0].Problem, "node c is not responding")
 		})
 		nodetest.AwaitFiles(t, 0, moving.Dir, datadir.Volumes, "*", fastpart.Pointer)
 
