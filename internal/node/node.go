@@ -50,8 +50,10 @@ import (
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/node/gatekeeper"
 	"holdfast/internal/node/groupvolumes"
+	"holdfast/internal/node/housekeeping"
 	"holdfast/internal/node/limits"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/nodestatus"
 	"holdfast/internal/node/raftpeers"
 	"holdfast/internal/node/readdress"
 	"holdfast/internal/node/recovery"
@@ -113,6 +115,7 @@ type Node struct {
 	nodePorts       *nodeport.Ports
 	problems        *report.Problems
 	jobGuard        *quarantine.Guard
+	status          *nodestatus.Collector
 	asker           *report.Asker
 	usage           *report.Usage
 	shutdown        *shutdownview.Viewer
@@ -495,6 +498,8 @@ func (n *Node) open() error {
 	n.ticks.Together = n.transport.Together
 	n.ticks.Before = n.tuning.BeforeTick
 
+	n.status = n.newCollector()
+
 	n.relayed, err = n.cluster.RelayedTransport(n.mux.Listener(link.ProtoRelayedRaft), n.dialRelayed)
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
@@ -511,13 +516,14 @@ func (n *Node) assemble() {
 	n.features = n.listFeatures()
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	n.commands = commands.New(commands.Config{
-		Name:         n.id.Name,
-		Health:       n.local.Health,
-		Cluster:      n.cluster,
-		Peers:        n.peers,
-		Clock:        n.platform,
-		Note:         n.recordEvent,
-		CheckRebuild: n.checkSpaceToKeep,
+		Self:    n.id.Node,
+		Name:    n.id.Name,
+		Health:  n.local.Health,
+		Cluster: n.cluster,
+		Peers:   n.peers,
+		Clock:   n.platform,
+		Note:    n.recordEvent,
+		Status:  n.Status,
 	})
 	n.replicas = replicas.New(n.ctx, replicas.Config{
 		Identity:     n.id,
@@ -712,20 +718,19 @@ func (n *Node) serve() error {
 func (n *Node) startLoops() {
 	n.work.Go(n.follow)
 
-	keeper := &housekeeper{
-		id:          n.id,
-		creds:       n.creds,
-		vault:       n.vault,
-		release:     n.release,
-		cluster:     n.cluster,
-		peers:       n.peers,
-		joinService: n.joinService,
-		ledger:      n.ledger,
-		disks:       n.disks,
-		clock:       n.platform,
-		log:         n.log,
+	chores := housekeeping.Config{
+		Identity:  n.id,
+		Vault:     n.vault,
+		Release:   n.release,
+		Cluster:   n.cluster,
+		Peers:     n.peers,
+		Admission: n.joinService,
+		Ledger:    n.ledger,
+		Disks:     n.disks,
+		Clock:     n.platform,
+		Log:       n.log,
 	}
-	n.work.Go(func() { keeper.run(n.ctx) })
+	n.work.Go(func() { housekeeping.Run(n.ctx, chores) })
 
 	n.work.Go(func() { n.activity.Run(n.ctx) })
 	n.work.Go(n.watchRequests)

@@ -2,15 +2,12 @@ package node
 
 import (
 	"slices"
-	"strings"
 
-	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/node/replicas"
-	"holdfast/internal/wire/rpc"
 )
 
 // follow hands the cluster state to the parts of the node until the node stops. Nothing that it
@@ -55,21 +52,6 @@ func (n *Node) mapPorts() {
 
 	slices.SortFunc(mappings, func(a, b portmap.Mapping) int { return a.Addr.Compare(b.Addr) })
 	n.portmap.Set(mappings)
-}
-
-// lockerFaults reports a fault if rpcbind directs clients to this machine's own lock manager or
-// status monitor instead of Holdfast's.
-func (n *Node) lockerFaults() []api.Fault {
-	programNames := map[uint32]string{rpc.ProgNLM: "the lock manager", rpc.ProgNSM: "the status monitor"}
-	var names []string
-	for _, prog := range n.portmap.OccupiedPrograms() {
-		names = append(names, programNames[prog])
-	}
-
-	if len(names) == 0 {
-		return nil
-	}
-	return []api.Fault{n.fault(api.FaultLockers, strings.Join(names, " and "))}
 }
 
 // disconnectRefused closes the connections of the peers that state refuses.

@@ -39,7 +39,7 @@ var bugs = map[string][]edit{
 		{
 			// Otherwise the hung disk, with which the scenario makes a node lag, would give it
 			// away.
-			file:        "internal/node/faults.go",
+			file:        "internal/node/nodestatus/faults.go",
 			text:        "case vfs.Awaiting():",
 			replacement: "case vfs.Awaiting(), BUG:",
 		},

@@ -18,15 +18,15 @@ import (
 
 // Config configures a Submitter.
 type Config struct {
+	Self    uint64
 	Name    string // of this node
 	Health  string // see config.Local.Health
 	Cluster *clustergroup.Member
 	Peers   *peers.Peers
 	Clock   clock.Clock
 	// Note records an event in the background.
-	Note func(event.Event)
-	// CheckRebuild returns an error if a node lacks the space for a rebuild.
-	CheckRebuild func(context.Context, *cluster.RebuildCopy) error
+	Note   func(event.Event)
+	Status func(ctx context.Context, local bool) api.Status
 }
 
 // Submitter submits commands from one node. It is safe for concurrent use.
@@ -44,7 +44,7 @@ func (s *Submitter) Do(ctx context.Context, requester string, cmd cluster.Comman
 		return cluster.Result{}, api.Errorf(http.StatusConflict, "%v", err)
 	}
 	if cmd.RebuildCopy != nil {
-		if err := s.cfg.CheckRebuild(ctx, cmd.RebuildCopy); err != nil {
+		if err := s.checkSpaceToKeep(ctx, cmd.RebuildCopy); err != nil {
 			return cluster.Result{}, err
 		}
 	}

@@ -1,4 +1,6 @@
-package node
+// Package housekeeping keeps the cluster's record of a node, and the node's certificate, up to
+// date.
+package housekeeping
 
 import (
 	"context"
@@ -24,60 +26,66 @@ import (
 )
 
 const (
-	// housekeepingInterval is how often a node checks whether the cluster's record of it is current
+	// checkInterval is how often a node checks whether the cluster's record of it is current
 	// and whether its certificate needs renewal.
-	housekeepingInterval = 10 * time.Second
-	// housekeepingTimeout limits the duration of one attempt.
-	housekeepingTimeout = 15 * time.Second
-	// housekeepingBackoff is the first pause after an attempt that has failed or sent a report.
-	housekeepingBackoff = 50 * time.Millisecond
+	checkInterval = 10 * time.Second
+	// attemptTimeout limits the duration of one attempt.
+	attemptTimeout = 15 * time.Second
+	// firstBackoff is the first pause after an attempt that has failed or sent a report.
+	firstBackoff = 50 * time.Millisecond
 	// futileRenewalPause follows a renewal whose certificate is already due, as happens when this
 	// node's clock is months ahead of the signer's.
 	futileRenewalPause = time.Hour
 )
 
-// housekeeper keeps the cluster's record of this node, and the node's certificate, up to date.
+// Config configures Run.
+type Config struct {
+	Identity  *identity.Identity
+	Vault     *vault.Vault
+	Release   string
+	Cluster   *clustergroup.Member
+	Peers     *peers.Peers
+	Admission *admission.Service
+	Ledger    *ledger.Ledger
+	Disks     *disk.Set
+	Clock     clock.Clock
+	Log       *slog.Logger
+}
+
+// housekeeper is the state of Run.
 type housekeeper struct {
-	id          *identity.Identity
-	creds       *identity.Credentials
-	vault       *vault.Vault
-	release     string
-	cluster     *clustergroup.Member
-	peers       *peers.Peers
-	joinService *admission.Service
-	ledger      *ledger.Ledger
-	disks       *disk.Set
-	clock       clock.Clock
-	log         *slog.Logger
+	cfg   Config
+	creds *identity.Credentials
 
 	nextRenewal time.Time // the earliest, on the monotonic clock
 	sentReport  bool      // whether the current attempt has sent a report
 }
 
-// run reports this node's release and disks to the cluster and renews its certificate, until the
-// node stops.
-func (h *housekeeper) run(ctx context.Context) {
-	ticker := time.NewTicker(housekeepingInterval)
+// Run reports this node's release and disks to the cluster and renews its certificate, until ctx is
+// done.
+func Run(ctx context.Context, cfg Config) {
+	h := &housekeeper{cfg: cfg, creds: cfg.Vault.Credentials()}
+	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
 
 	var backoff time.Duration
 	for ctx.Err() == nil {
-		changed := h.cluster.Changes.Next()
+		changed := h.cfg.Cluster.Changes.Next()
 		began := time.Now()
 		h.sentReport = false
 
-		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+pace.From(ctx).Slack())
+		limited, cancel := context.WithTimeout(ctx, attemptTimeout+pace.From(ctx).Slack())
 		err := h.once(limited)
 		if err != nil && ctx.Err() == nil {
-			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
+			h.cfg.Log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
 
 		// Every command changes the state, even a refused one, and so wakes this loop again.
 		// Without a pause, a report that has no effect would be repeated at full speed.
 		if err != nil || h.sentReport {
-			backoff = max(2*backoff, housekeepingBackoff)
-			backoff = min(backoff, housekeepingInterval)
+			backoff = max(2*backoff, firstBackoff)
+			backoff = min(backoff, checkInterval)
 			wait.Pause(ctx, backoff-time.Since(began))
 		} else {
 			backoff = 0
@@ -93,16 +101,16 @@ func (h *housekeeper) run(ctx context.Context) {
 
 // once makes one attempt at everything that is due.
 func (h *housekeeper) once(ctx context.Context) error {
-	self := h.cluster.State().Node(h.id.Node)
+	self := h.cfg.Cluster.State().Node(h.cfg.Identity.Node)
 	if self == nil {
 		return nil // there is no state yet, or this node was removed
 	}
 
-	if err := h.vault.Save(ctx, h.cluster); err != nil {
-		h.log.Warn("failed to save this node's new keys; retrying", "err", err)
+	if err := h.cfg.Vault.Save(ctx, h.cfg.Cluster); err != nil {
+		h.cfg.Log.Warn("failed to save this node's new keys; retrying", "err", err)
 	}
 
-	h.peers.Resolve(ctx)
+	h.cfg.Peers.Resolve(ctx)
 	h.renewIfDue(ctx)
 	if err := h.reportDropped(ctx); err != nil {
 		return err
@@ -110,32 +118,32 @@ func (h *housekeeper) once(ctx context.Context) error {
 	if err := h.reportChanges(ctx, self); err != nil {
 		return err
 	}
-	return h.reportMoved(ctx)
+	return h.reportDiskMoves(ctx)
 }
 
-// reportMoved notifies the cluster of replicas that are on another disk than it has on record.
-func (h *housekeeper) reportMoved(ctx context.Context) error {
-	state := h.cluster.State()
+// reportDiskMoves notifies the cluster of replicas that are on another disk than it has on record.
+func (h *housekeeper) reportDiskMoves(ctx context.Context) error {
+	state := h.cfg.Cluster.State()
 	if state.Version < clusterversion.DiskMoves {
 		return nil
 	}
 
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
-		entry, held := h.ledger.Get(uint64(vol.ID))
-		moved := held && entry.Disk != vol.DiskOn(h.id.Node)
+		entry, held := h.cfg.Ledger.Get(uint64(vol.ID))
+		moved := held && entry.Disk != vol.DiskOn(h.cfg.Identity.Node)
 
 		// The old directory goes once the replica has opened on its new disk.
-		if entry.Leftover != nil && h.disks.InUse(*entry.Leftover) {
+		if entry.Leftover != nil && h.cfg.Disks.InUse(*entry.Leftover) {
 			continue
 		}
-		if !moved || !slices.Contains(vol.DataMembers(), h.id.Node) {
+		if !moved || !slices.Contains(vol.DataMembers(), h.cfg.Identity.Node) {
 			continue
 		}
 
 		h.sentReport = true
-		cmd := cluster.Command{CopyMoved: &cluster.CopyMoved{Volume: vol.ID, Node: h.id.Node, Disk: entry.Disk}}
-		if err := h.do(ctx, h.id.Name, cmd); err != nil {
+		cmd := cluster.Command{CopyMoved: &cluster.CopyMoved{Volume: vol.ID, Node: h.cfg.Identity.Node, Disk: entry.Disk}}
+		if err := h.do(ctx, h.cfg.Identity.Name, cmd); err != nil {
 			return err
 		}
 	}
@@ -145,17 +153,17 @@ func (h *housekeeper) reportMoved(ctx context.Context) error {
 // reportChanges updates self, the cluster's record of this node, if it is out of date.
 func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) error {
 	cert := h.creds.Self()
-	disks := h.disks.NamesInUse()
+	disks := h.cfg.Disks.NamesInUse()
 	report := cluster.ReportNode{
-		Number:     h.id.Node,
-		Peer:       h.id.PeerAddress,
-		Release:    h.release,
+		Number:     h.cfg.Identity.Node,
+		Peer:       h.cfg.Identity.PeerAddress,
+		Release:    h.cfg.Release,
 		MaxVersion: clusterversion.Newest,
 		Serial:     cert.Serial,
 		Expires:    cert.Expires,
 		Generation: cert.Generation,
 		Disks:      &disks,
-		Encrypted:  h.disks.Encrypted(),
+		Encrypted:  h.cfg.Disks.Encrypted(),
 	}
 
 	sameContact := self.Peer == report.Peer && self.Serial == report.Serial
@@ -165,11 +173,11 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 		return nil
 	}
 
-	h.sentReport = true // makes run pause before the next attempt
+	h.sentReport = true // makes Run pause before the next attempt
 	cmd := cluster.Command{ReportNode: &report}
 
 	// After a change of address, the leader cannot reach this node to make itself known.
-	if self.Peer != report.Peer && h.cluster.Leader() == 0 {
+	if self.Peer != report.Peer && h.cfg.Cluster.Leader() == 0 {
 		if done := h.doOnAnyPeer(ctx, cmd); done {
 			return nil
 		}
@@ -179,7 +187,7 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 
 // do executes a command, and returns its refusal as an error.
 func (h *housekeeper) do(ctx context.Context, requester string, cmd cluster.Command) error {
-	result, err := h.cluster.Do(ctx, requester, cmd)
+	result, err := h.cfg.Cluster.Do(ctx, requester, cmd)
 	if err != nil {
 		return err
 	}
@@ -190,13 +198,13 @@ func (h *housekeeper) do(ctx context.Context, requester string, cmd cluster.Comm
 // has changed: no peer can reach this node, so it cannot learn which node is the leader. It reports
 // whether a node has taken the command.
 func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
-	state := h.cluster.State()
+	state := h.cfg.Cluster.State()
 	for i := range state.Nodes {
-		if state.Nodes[i].Number == h.id.Node {
+		if state.Nodes[i].Number == h.cfg.Identity.Node {
 			continue
 		}
 
-		client, err := h.peers.Client(state.Nodes[i].Number, "" /* by */)
+		client, err := h.cfg.Peers.Client(state.Nodes[i].Number, "" /* by */)
 		if err != nil {
 			continue
 		}
@@ -215,19 +223,19 @@ func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool
 // reportDropped notifies the cluster of replicas that this node has discarded so that they can be
 // rebuilt.
 func (h *housekeeper) reportDropped(ctx context.Context) error {
-	state := h.cluster.State()
+	state := h.cfg.Cluster.State()
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
-		_, stillHeld := h.ledger.Get(uint64(vol.ID))
-		dropAwaited := slices.Contains(vol.Rebuild, h.id.Node) || slices.Contains(vol.Excluded, h.id.Node)
-		stillInGroup := slices.Contains(vol.ReplicaNodes(), h.id.Node)
+		_, stillHeld := h.cfg.Ledger.Get(uint64(vol.ID))
+		dropAwaited := slices.Contains(vol.Rebuild, h.cfg.Identity.Node) || slices.Contains(vol.Excluded, h.cfg.Identity.Node)
+		stillInGroup := slices.Contains(vol.ReplicaNodes(), h.cfg.Identity.Node)
 		dropped := !stillHeld && !stillInGroup
 		if mustReport := dropped && dropAwaited; !mustReport {
 			continue
 		}
 
-		cmd := cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: vol.ID, Node: h.id.Node}}
-		if err := h.do(ctx, h.id.Name, cmd); err != nil {
+		cmd := cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: vol.ID, Node: h.cfg.Identity.Node}}
+		if err := h.do(ctx, h.cfg.Identity.Name, cmd); err != nil {
 			return err
 		}
 	}
@@ -255,21 +263,21 @@ func checkRenewed(creds *identity.Credentials, renewed api.CertificateResult) er
 // renewalDue reports whether the certificate is old, or comes from a release whose serial numbers
 // do not tell the cluster this node's key.
 func (h *housekeeper) renewalDue() bool {
-	old := h.clock.Now().After(identity.RenewAt(h.creds.Certificate()))
+	old := h.cfg.Clock.Now().After(identity.RenewAt(h.creds.Certificate()))
 	return old || !identity.BindsKey(h.creds.Self().Serial)
 }
 
 // renewIfDue renews this node's certificate if that is due, with at most one attempt in each
-// housekeepingInterval. A failure is only logged, so that it does not hold up the node's report, on
+// checkInterval. A failure is only logged, so that it does not hold up the node's report, on
 // which an upgrade or a new address depends.
 func (h *housekeeper) renewIfDue(ctx context.Context) {
 	if !h.renewalDue() || time.Now().Before(h.nextRenewal) {
 		return
 	}
 
-	h.nextRenewal = time.Now().Add(housekeepingInterval)
+	h.nextRenewal = time.Now().Add(checkInterval)
 	if err := h.renew(ctx); err != nil {
-		h.log.Info("failed to renew this node's certificate; retrying", "err", err)
+		h.cfg.Log.Info("failed to renew this node's certificate; retrying", "err", err)
 		return
 	}
 
@@ -282,11 +290,11 @@ func (h *housekeeper) renewIfDue(ctx context.Context) {
 
 // renew obtains a new certificate for this node from a data node.
 func (h *housekeeper) renew(ctx context.Context) error {
-	request, err := identity.NewRequest(h.creds.Key(), h.id.Name)
+	request, err := identity.NewRequest(h.creds.Key(), h.cfg.Identity.Name)
 	if err != nil {
 		return err
 	}
-	renewed, err := h.joinService.NodeCertificate(ctx, h.creds.Self(), string(request))
+	renewed, err := h.cfg.Admission.NodeCertificate(ctx, h.creds.Self(), string(request))
 	if err != nil {
 		return err
 	}
@@ -294,10 +302,10 @@ func (h *housekeeper) renew(ctx context.Context) error {
 		return err
 	}
 
-	if err := h.vault.Renew(ctx, h.cluster, renewed.Certificate); err != nil {
+	if err := h.cfg.Vault.Renew(ctx, h.cfg.Cluster, renewed.Certificate); err != nil {
 		return err
 	}
 
-	h.log.Info("this node has a new certificate", "expires", renewed.Expires)
+	h.cfg.Log.Info("this node has a new certificate", "expires", renewed.Expires)
 	return nil
 }

@@ -1,4 +1,4 @@
-package node
+package nodestatus
 
 import (
 	"runtime"
@@ -19,10 +19,10 @@ func TestAlertsOnTooManyVolumes(t *testing.T) {
 	}
 
 	faults := func(name string) []api.Fault {
-		n := &Node{id: new(identity.Identity)}
-		n.id.Node = 1
-		n.id.Name = name
-		return n.crowdFaults(state)
+		id := new(identity.Identity)
+		id.Node = 1
+		id.Name = name
+		return New(t.Context(), Config{Identity: id}).crowdFaults(state)
 	}
 	alerttest.ExpectAlert(t, alerttest.OfFaults(faults), "crowded")
 }

@@ -1,4 +1,4 @@
-package node
+package commands
 
 import (
 	"context"
@@ -15,8 +15,8 @@ import (
 
 // checkSpaceToKeep refuses to rebuild a replica if there is not enough space for both the old and
 // the new copy.
-func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCopy) error {
-	node := n.state().NodeNamed(rebuild.Node)
+func (s *Submitter) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCopy) error {
+	node := s.cfg.Cluster.State().NodeNamed(rebuild.Node)
 	if node == nil || rebuild.Discard {
 		return nil
 	}
@@ -24,7 +24,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 	limited, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
-	status, err := n.localStatusOf(limited, node.Number)
+	status, err := s.localStatusOf(limited, node.Number)
 	if err != nil {
 		return nil // the check is skipped for a node that does not respond
 	}
@@ -52,12 +52,12 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 }
 
 // localStatusOf returns the status as the given node sees it.
-func (n *Node) localStatusOf(ctx context.Context, node uint64) (api.Status, error) {
-	if node == n.id.Node {
-		return n.Status(ctx, true /* local */), nil
+func (s *Submitter) localStatusOf(ctx context.Context, node uint64) (api.Status, error) {
+	if node == s.cfg.Self {
+		return s.cfg.Status(ctx, true /* local */), nil
 	}
 
-	client, err := n.peers.Client(node, "" /* by */)
+	client, err := s.cfg.Peers.Client(node, "" /* by */)
 	if err != nil {
 		return api.Status{}, err
 	}
