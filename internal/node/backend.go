@@ -33,7 +33,7 @@ func (n *Node) routes() []apiserver.Route {
 		FullStatus:   fullStatusOf(n),
 		Secrets:      n.login,
 		Keyring:      n.keyring,
-		Page:         &n.page,
+		Page:         n.page,
 		NotifyDir:    n.local.NotifyDir(),
 		Pair:         n.pair,
 		Issuer:       n.joinService,

@@ -36,7 +36,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 			cfg.Fast[one.Dir.Path] = fast.Dir.Path
 		}
 	}
-	cfg.MetricsProblem = n.metricsPort.problem()
+	cfg.MetricsProblem = n.metricsPort.Problem()
 	cfg.GuestProblem = n.network.GuestProblem()
 
 	status := n.Status(ctx, false /* local */)

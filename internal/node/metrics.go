@@ -6,21 +6,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"holdfast/internal/admin/metrics"
-	"holdfast/internal/cluster/config"
 )
 
 // serveMetrics serves Prometheus metrics, unless the node's configuration file disables them.
 func (n *Node) serveMetrics() {
-	address := n.local.Metrics
-	if address == "" {
+	if n.local.Metrics == "" {
 		return
 	}
 
-	isDefault := address == config.DefaultMetrics
-	n.serveOptional(&n.metricsPort, "metrics", address, isDefault, func(listener net.Listener) error {
+	run := n.metricsPort.Open(n.ctx, func(listener net.Listener) error {
 		handler := metrics.Handler(n.log, collectorsOf(n)...)
 		return metrics.Serve(n.ctx, listener, handler, n.log)
 	})
+	n.work.Go(func() { n.fail(run()) })
 }
 
 // collectorsOf returns the sources of a node's metrics.

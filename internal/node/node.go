@@ -54,6 +54,8 @@ import (
 	"holdfast/internal/node/limits"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/nodestatus"
+	"holdfast/internal/node/optionalport"
+	"holdfast/internal/node/page"
 	"holdfast/internal/node/raftpeers"
 	"holdfast/internal/node/readdress"
 	"holdfast/internal/node/recovery"
@@ -150,10 +152,10 @@ type Node struct {
 	meters        *activity.Recorder
 	activity      *activity.Service
 	clientMetrics *metrics.Clients
-	metricsPort   optionalPort
+	metricsPort   *optionalport.Port
 
 	login *login.Authenticator
-	page  page
+	page  *page.Page
 
 	// network holds this machine's interfaces and the state that its volumes' addresses share.
 	network *address.Host
@@ -511,9 +513,18 @@ func (n *Node) open() error {
 	return nil
 }
 
-// assemble creates the components that depend on the cluster state and on other nodes.
+// assemble creates the components that depend on the cluster state and on other nodes. Each step
+// uses what the earlier ones have created.
 func (n *Node) assemble() {
+	n.assembleReplicas()
+	n.assembleAdministration()
+	n.assembleServices()
+	n.assembleFailover()
 	n.features = n.listFeatures()
+}
+
+// assembleReplicas creates the parts that change the cluster state, the replicas and the disks.
+func (n *Node) assembleReplicas() {
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	n.commands = commands.New(commands.Config{
 		Self:    n.id.Node,
@@ -551,7 +562,10 @@ func (n *Node) assemble() {
 		RecordEvent:  n.recordEvent,
 		IsMountPoint: n.tuning.IsMountPoint,
 	})
+}
 
+// assembleAdministration creates the parts that serve administrators and keep the membership.
+func (n *Node) assembleAdministration() {
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
@@ -589,8 +603,27 @@ func (n *Node) assemble() {
 		Peers: n.peers,
 		Pace:  n.pace,
 	})
-	n.preparePage()
+	n.page = page.New(page.Config{
+		Identity: n.id,
+		Local:    n.local,
+		Cluster:  n.cluster,
+		Keys:     n.vault.ClusterKey,
+		Login:    n.login,
+		Clock:    n.platform,
+		Problems: n.problems,
+		Log:      n.log,
+	})
+	n.metricsPort = optionalport.New(optionalport.Config{
+		Key:       "metrics",
+		Address:   n.local.Metrics,
+		IsDefault: n.local.Metrics == config.DefaultMetrics,
+		Problems:  n.problems,
+		Log:       n.log,
+	})
+}
 
+// assembleServices creates the parts that accept clients and measure their load.
+func (n *Node) assembleServices() {
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self:      n.id.Node,
 		Address:   n.id.PeerAddress,
@@ -628,7 +661,10 @@ func (n *Node) assemble() {
 	})
 	n.activity = newActivity(n)
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
+}
 
+// assembleFailover creates the parts that act when nodes fail.
+func (n *Node) assembleFailover() {
 	n.outages = outage.NewRecorder(outage.Config{Self: n.id.Node, Name: n.id.Name, Do: n.cluster.Do, Log: n.log})
 	n.groupController = groupcontrol.New(groupcontrol.Config{
 		Self:       n.id.Node,
@@ -698,7 +734,8 @@ func (n *Node) serve() error {
 		return err
 	}
 	n.serveMetrics()
-	n.servePage(routes)
+	servePage := n.page.Open(n.ctx, routes)
+	n.work.Go(func() { n.fail(servePage()) })
 	n.serveForwarded()
 	relayed := n.mux.Listener(link.ProtoRelay)
 	n.work.Go(func() { n.fail(link.ServeRelay(n.ctx, relayed, n.peers.Address, n.log)) })

@@ -3,10 +3,13 @@ package node
 import (
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/replicas"
 )
 
@@ -58,4 +61,17 @@ func (n *Node) mapPorts() {
 func (n *Node) disconnectRefused(state *cluster.State) {
 	n.mux.Disconnect(n.gatekeeper.Evicts)
 	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.Rotation.IsOld(peer.Generation) })
+}
+
+// applyTiming gives the node's Raft groups the floor of the cluster's timing, and lets them adapt.
+func (n *Node) applyTiming(state *cluster.State) {
+	if state.Version < clusterversion.AdaptiveTiming {
+		return
+	}
+
+	floor := clustergroup.Timing(state.TimingInForce())
+	floor.MaxLease = config.MaxLease
+	if err := n.ticks.SetTiming(floor); err != nil {
+		n.log.Error("the cluster's timing is invalid; keeping the present one", "err", err)
+	}
 }

@@ -63,6 +63,6 @@ func (n *Node) newCollector() *nodestatus.Collector {
 		Jobs:         n.jobGuard,
 		Problems:     n.problems,
 		Portmap:      n.portmap,
-		PageURL:      n.page.url,
+		PageURL:      n.page.URL,
 	})
 }

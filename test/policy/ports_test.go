@@ -22,7 +22,8 @@ var ports = map[string]string{
 	"internal/cli/forming/exchange.go": "internal/cli/forming/exchange.go",
 	"internal/cluster/join/peer.go":    "",
 	"internal/node/health.go":          "internal/network/health/health.go",
-	"internal/node/optionalport.go":    "internal/admin/web/web.go", // and internal/admin/metrics/serve.go
+	// also internal/admin/metrics/serve.go
+	"internal/node/optionalport/optionalport.go": "internal/admin/web/web.go",
 	// the port for nodes and administrators
 	"internal/node/node.go":                     "internal/network/link/mux.go",
 	"internal/node/nodeport/ports.go":           "internal/network/forward/proxy.go",

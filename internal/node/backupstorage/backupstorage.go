@@ -1,8 +1,10 @@
-package node
+// Package backupstorage gives backups and restores a node's disks and its cluster commands.
+package backupstorage
 
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
 	"os"
 	"strconv"
@@ -14,9 +16,14 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/backup/offsite"
+	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/commands"
 	"holdfast/internal/node/disk"
+	"holdfast/internal/node/groupvolumes"
+	"holdfast/internal/node/replicas"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
@@ -24,43 +31,56 @@ import (
 	"holdfast/internal/volume/dataset"
 )
 
-// backupStorage gives backups the node's disks and its cluster commands (offsite.Storage).
-type backupStorage struct {
-	node   *Node
+// Config configures a Storage.
+type Config struct {
+	Name         string // of this node
+	SegmentBytes int64  // of a replica's log
+	Cluster      *clustergroup.Member
+	Commands     *commands.Submitter
+	Volumes      workflow.Volumes
+	Disks        *disk.Set
+	GroupVolumes *groupvolumes.Manager
+	Replicas     *replicas.Manager
+	Clock        clock.Clock
+	Log          *slog.Logger
+}
+
+// Storage implements offsite.Storage. It is safe for concurrent use.
+type Storage struct {
+	cfg    Config
 	keptMu sync.Mutex // held while a kept copy is being read
 }
 
-func (b *backupStorage) volumes() workflow.Volumes {
-	return workflow.Volumes{Env: b.node.workflowEnv(), Checker: b.node.checker, FullStatus: fullStatusOf(b.node)}
-}
+// New returns a Storage.
+func New(cfg Config) *Storage { return &Storage{cfg: cfg} }
 
 // Exec implements offsite.Storage.
-func (b *backupStorage) Exec(ctx context.Context, name string, command dataset.Command) error {
-	return b.volumes().Exec(ctx, name, command)
+func (s *Storage) Exec(ctx context.Context, name string, command dataset.Command) error {
+	return s.cfg.Volumes.Exec(ctx, name, command)
 }
 
 // ReadKept implements offsite.Storage. It opens a copy of the named volume that was set aside in
 // the directory kept, and calls read with it.
-func (b *backupStorage) ReadKept(
+func (s *Storage) ReadKept(
 	ctx context.Context, name, kept string, read func(context.Context, offsite.KeptReplica) error,
 ) error {
-	dir := b.findKept(kept)
+	dir := s.findKept(kept)
 	if dir == "" {
 		return api.Errorf(http.StatusNotFound,
-			"node %s has no kept copy named %s: `holdfast events` shows where copies are kept", b.node.id.Name, kept)
+			"node %s has no kept copy named %s: `holdfast events` shows where copies are kept", s.cfg.Name, kept)
 	}
 
-	if !b.keptMu.TryLock() {
+	if !s.keptMu.TryLock() {
 		return errors.New("a kept copy is already being read: try again when that has finished")
 	}
-	defer b.keptMu.Unlock()
+	defer s.keptMu.Unlock()
 
 	stored := volumeserver.StoredReplica{
-		Handle:       handleOf(b.node.state(), name, kept),
+		Handle:       handleOf(s.cfg.Cluster.State(), name, kept),
 		Volume:       name,
 		Dir:          dir,
-		SegmentBytes: int64(b.node.local.LogSegment),
-		Log:          b.node.log.With("kept", kept),
+		SegmentBytes: s.cfg.SegmentBytes,
+		Log:          s.cfg.Log.With("kept", kept),
 	}
 	return stored.Read(ctx, func(ctx context.Context, v *volume.Volume, until time.Time) error {
 		return read(ctx, offsite.KeptReplica{Dir: dir, Volume: v, Until: until})
@@ -68,8 +88,8 @@ func (b *backupStorage) ReadKept(
 }
 
 // findKept returns the directory of a kept copy, or "".
-func (b *backupStorage) findKept(kept string) string {
-	for _, candidate := range b.node.disks.ForVolumes() {
+func (s *Storage) findKept(kept string) string {
+	for _, candidate := range s.cfg.Disks.ForVolumes() {
 		if candidate.Err() != nil {
 			continue
 		}
@@ -101,14 +121,14 @@ func handleOf(state *cluster.State, name, dir string) uint32 {
 }
 
 // UseDisk implements offsite.Storage. It calls use with the directory that is to hold a new volume.
-func (b *backupStorage) UseDisk(
+func (s *Storage) UseDisk(
 	ctx context.Context, spec *config.VolumeSpec, use func(context.Context, *datadir.Dir) error,
 ) error {
 	if spec.Group != "" {
-		return b.node.groupVolumes.Use(ctx, spec.Group, use)
+		return s.cfg.GroupVolumes.Use(ctx, spec.Group, use)
 	}
 
-	err := b.node.disks.WhileInUse(ctx, spec.Disk, use)
+	err := s.cfg.Disks.WhileInUse(ctx, spec.Disk, use)
 	if disk.IsUnusable(err) {
 		return api.Errorf(http.StatusConflict, "%v: use a node on which `holdfast status` shows that disk", err)
 	}
@@ -116,34 +136,34 @@ func (b *backupStorage) UseDisk(
 }
 
 // Restore implements offsite.Storage.
-func (b *backupStorage) Restore(dir, name string, former *volume.Identity, fill func(*volume.Restorer) error) error {
-	epoch := b.node.replicas.NewEpoch(true /* takeOver */)
+func (s *Storage) Restore(dir, name string, former *volume.Identity, fill func(*volume.Restorer) error) error {
+	epoch := s.cfg.Replicas.NewEpoch(true /* takeOver */)
 	return volumeserver.Restore(dir, name, former, epoch, fill)
 }
 
 // AwaitState implements offsite.Storage.
-func (b *backupStorage) AwaitState(ctx context.Context) (*cluster.State, error) {
-	return b.node.cluster.AwaitState(ctx)
+func (s *Storage) AwaitState(ctx context.Context) (*cluster.State, error) {
+	return s.cfg.Cluster.AwaitState(ctx)
 }
 
 // CheckVolume implements offsite.Storage. It returns the error with which a new volume would be
 // refused, and changes nothing.
-func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume, force bool) error {
+func (s *Storage) CheckVolume(ctx context.Context, add *cluster.AddVolume, force bool) error {
 	dryRun := api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true}
-	if _, err := b.volumes().Create(ctx, dryRun); err != nil {
+	if _, err := s.cfg.Volumes.Create(ctx, dryRun); err != nil {
 		return err
 	}
 
 	command := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
-	if err := b.node.state().DryRun(command, b.node.platform.Now()); err != nil {
+	if err := s.cfg.Cluster.State().DryRun(command, s.cfg.Clock.Now()); err != nil {
 		return err
 	}
-	return b.node.commands.CheckListeners(&command)
+	return s.cfg.Commands.CheckListeners(&command)
 }
 
 // AddVolume implements offsite.Storage.
-func (b *backupStorage) AddVolume(ctx context.Context, by string, add *cluster.AddVolume) error {
-	result, err := b.node.commands.DoUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
+func (s *Storage) AddVolume(ctx context.Context, by string, add *cluster.AddVolume) error {
+	result, err := s.cfg.Commands.DoUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 	if err != nil {
 		return err
 	}
