@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 	"holdfast/test/nodetest"
 )
@@ -49,6 +50,21 @@ func TestDiskMoveAwaitsHungCopy(t *testing.T) {
 		}
 
 		release()
+		awaitMoved(c, t, "fast")
+		c.MustRead(mounted, "f", []byte("data"))
+	})
+}
+
+// TestDiskMoveInPair moves two healthy copies, neither of which is a majority by itself.
+func TestDiskMoveInPair(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newMovingCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData}})
+		c.FormPair(false /* devicesHang */)
+		c.AwaitStatus(c.Nodes[0], nodetest.NoRisk)
+		mounted := c.Mount("4.1", "/data")
+		c.MustWrite(mounted, "f", []byte("data"))
+
+		c.Must(setDisk(c, "fast", false /* force */))
 		awaitMoved(c, t, "fast")
 		c.MustRead(mounted, "f", []byte("data"))
 	})
