@@ -123,7 +123,7 @@ groups:
 		collect("up", []string{
 			"nodes/a/config.json passwd=[hidden]", "nodes/a/events.json can be fenced", "nodes/b/status.json verdict",
 			"nodes/b/log.txt node started",
-			"nodes/b/metrics.txt holdfast_node_info", "nodes/b/goroutines.txt (*alerts).watch",
+			"nodes/b/metrics.txt holdfast_node_info", "nodes/b/goroutines.txt alerting.(*Service).Watch",
 			"nodes/b/heap.pprof inuse_space", "nodes/b/doctor.json found",
 			"nodes/b/failovers.json [",
 		}, "--profile", "0")
