@@ -142,7 +142,8 @@ func (h *housekeeper) reportDiskMoves(ctx context.Context) error {
 		}
 
 		h.sentReport = true
-		cmd := cluster.Command{CopyMoved: &cluster.CopyMoved{Volume: vol.ID, Node: h.cfg.Identity.Node, Disk: entry.Disk}}
+		report := &cluster.CopyMoved{Volume: vol.ID, Node: h.cfg.Identity.Node, Disk: entry.Disk}
+		cmd := cluster.Command{CopyMoved: report}
 		if err := h.do(ctx, h.cfg.Identity.Name, cmd); err != nil {
 			return err
 		}
@@ -224,17 +225,19 @@ func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool
 // rebuilt.
 func (h *housekeeper) reportDropped(ctx context.Context) error {
 	state := h.cfg.Cluster.State()
+	self := h.cfg.Identity.Node
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
 		_, stillHeld := h.cfg.Ledger.Get(uint64(vol.ID))
-		dropAwaited := slices.Contains(vol.Rebuild, h.cfg.Identity.Node) || slices.Contains(vol.Excluded, h.cfg.Identity.Node)
-		stillInGroup := slices.Contains(vol.ReplicaNodes(), h.cfg.Identity.Node)
+		dropAwaited := slices.Contains(vol.Rebuild, self) || slices.Contains(vol.Excluded, self)
+		stillInGroup := slices.Contains(vol.ReplicaNodes(), self)
 		dropped := !stillHeld && !stillInGroup
 		if mustReport := dropped && dropAwaited; !mustReport {
 			continue
 		}
 
-		cmd := cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: vol.ID, Node: h.cfg.Identity.Node}}
+		report := &cluster.CopyDropped{Volume: vol.ID, Node: self}
+		cmd := cluster.Command{CopyDropped: report}
 		if err := h.do(ctx, h.cfg.Identity.Name, cmd); err != nil {
 			return err
 		}
