@@ -5,11 +5,14 @@ package wal
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/test/tier"
 )
@@ -168,6 +171,70 @@ func TestRefusedWrites(t *testing.T) {
 		must(t, log.Close())
 		if refused == 0 {
 			t.Fatalf("seed %d: no append was refused, want at least one", seed)
+		}
+	}
+}
+
+// countingFS counts the files that are open.
+type countingFS struct {
+	vfs.FS
+	open atomic.Int64
+}
+
+type countedFile struct {
+	vfs.File
+	fs *countingFS
+}
+
+func (c *countingFS) Open(name string) (vfs.File, error)   { return c.count(c.FS.Open(name)) }
+func (c *countingFS) Create(name string) (vfs.File, error) { return c.count(c.FS.Create(name)) }
+
+func (c *countingFS) count(file vfs.File, err error) (vfs.File, error) {
+	if err != nil {
+		return nil, err
+	}
+	c.open.Add(1)
+	return countedFile{File: file, fs: c}, nil
+}
+
+func (f countedFile) Close() error {
+	f.fs.open.Add(-1)
+	return f.File.Close()
+}
+
+// The disk fails at each step in turn. An open file would keep it from being unmounted.
+func TestFailedLogLeavesNothingOpen(t *testing.T) {
+	const everything = simdisk.OpOpen | simdisk.OpRead | simdisk.OpWrite | simdisk.OpSync | simdisk.OpSyncDir |
+		simdisk.OpNames
+
+	use := func(fsys vfs.FS) error {
+		opts := packOptions()
+		opts.Spares = 1
+		log, err := Open(fsys, testDir, opts)
+		if err != nil {
+			return err
+		}
+
+		for i := 0; i < 8 && err == nil; i++ {
+			next := log.LastIndex() + 1
+			large, small := span(next, next, 1, 3*pageBytes), span(next+1, next+9, 1, 3000)
+			err = log.Append(Batch{Entries: slices.Concat(large, small)})
+		}
+		if err == nil {
+			err = log.TruncatePrefix(log.LastIndex() - 10)
+		}
+		return errors.Join(err, log.Close())
+	}
+
+	for step, failed := 1, true; failed; step++ {
+		disk := simdisk.New(1)
+		fsys := &countingFS{FS: disk}
+		must(t, use(fsys))
+		disk.AddFault(simdisk.Fault{Ops: everything, Nth: step})
+
+		failed = use(fsys) != nil
+		if open := fsys.open.Load(); open != 0 {
+			t.Errorf("the disk failed at step %d: got %d open files, want none", step, open)
 		}
 	}
 }

@@ -41,8 +41,9 @@ const minOpenTables = 500
 // reference, and the last release closes it.
 type database struct {
 	*pebble.DB
-	refs atomic.Int64
-	dir  string
+	refs  atomic.Int64
+	dir   string
+	files *closingFS
 
 	staging       staging
 	records       storeRecords
@@ -193,6 +194,7 @@ func (d *database) release() error {
 	defer d.credit.set(d.cache, 0)
 	d.cache.stores.Add(-1)
 	d.spans.clear()
+	defer d.files.closeAll()
 	return d.DB.Close()
 }
 
@@ -221,6 +223,7 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 func (m *metadata) openDatabase() (*database, error) {
 	db := &database{dir: m.dir, failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	db.refs.Store(1)
+	db.files = &closingFS{FS: m.fs}
 
 	cache := m.opt.Cache
 	if cache == nil {
@@ -234,7 +237,7 @@ func (m *metadata) openDatabase() (*database, error) {
 	db.records.init(&cache.records)
 	db.spans.init(cache, memTableBytes/2)
 
-	fs := &manifestFS{FS: m.fs, db: db, beforeFlush: m.opt.BeforeFlush}
+	fs := &manifestFS{FS: db.files, db: db, beforeFlush: m.opt.BeforeFlush}
 	options := &pebble.Options{
 		FS:                    fs,
 		Cache:                 cache.blocks,
@@ -256,7 +259,7 @@ func (m *metadata) openDatabase() (*database, error) {
 	if m.opt.OnFull != nil {
 		// spaceFS makes flushes wait for compactions itself, so Pebble's limit on level 0 is turned
 		// off: see stallSublevels.
-		fs.FS = spaceFS{FS: m.fs, meta: m, db: db}
+		fs.FS = spaceFS{FS: db.files, meta: m, db: db}
 		options.MemTableStopWritesThreshold = max(stallMemTables, int(minStallBytes/m.opt.MemTableBytes))
 		options.L0StopWritesThreshold = math.MaxInt32
 	}
@@ -276,6 +279,7 @@ func (m *metadata) openDatabase() (*database, error) {
 		err = errors.Join(db.check(), instance.Close())
 	}
 	if err != nil {
+		db.files.closeAll()
 		return nil, fmt.Errorf("store: open metadata: %w", err)
 	}
 
@@ -290,6 +294,10 @@ func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx)
 
 // flush makes all earlier commits durable.
 func (d *database) flush(ctx context.Context) error {
+	// Pebble would wait forever for room, because the flushes before this one keep failing.
+	if err := d.check(); err != nil {
+		return fmt.Errorf("store: flush metadata: %w", err)
+	}
 	if err := d.spill(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}

@@ -1,4 +1,5 @@
-// Package vfstest provides real file systems for tests with the tag "integration".
+// Package vfstest provides real file systems for tests with the tag "integration", and finds the
+// files that a test has left open.
 package vfstest
 
 import (
