@@ -359,27 +359,17 @@ func (l *Log) fill(file vfs.File, size int64) error {
 // be held.
 func (l *Log) retire(segs []*segment) error {
 	maxSpares := l.maxSpares()
-	for _, seg := range segs {
-		// Frames are split to fit new segments, so a smaller file cannot be reused.
-		enoughSpares := len(l.spares) >= maxSpares
-		tooSmall := seg.size < l.newSegmentBytes()
-		if enoughSpares || tooSmall {
-			removeErr := l.fs.Remove(seg.name)
-			closeErr := seg.file.Close()
-			if err := errors.Join(removeErr, closeErr); err != nil {
-				return err
-			}
+	for i, seg := range segs {
+		err := l.retireOne(seg, maxSpares)
+		if err == nil {
 			continue
 		}
 
-		err := l.keepSpare(spare{file: seg.file, name: seg.name, size: seg.size})
-		if isFull(err) {
-			// Even a rename may need space.
-			err = l.fs.Remove(seg.name)
+		// Nothing else refers to the remaining files.
+		for _, rest := range segs[i+1:] {
+			err = errors.Join(err, rest.file.Close())
 		}
-		if err != nil {
-			return err
-		}
+		return err
 	}
 
 	// A spare may get a new size or header only after its rename is durable.
@@ -387,6 +377,25 @@ func (l *Log) retire(segs []*segment) error {
 		return err
 	}
 	return l.trimSpares()
+}
+
+// retireOne keeps a segment as a spare, or deletes it. After an error, its file is closed.
+func (l *Log) retireOne(seg *segment, maxSpares int) error {
+	// Frames are split to fit new segments, so a smaller file cannot be reused.
+	enoughSpares := len(l.spares) >= maxSpares
+	tooSmall := seg.size < l.newSegmentBytes()
+	if enoughSpares || tooSmall {
+		removeErr := l.fs.Remove(seg.name)
+		closeErr := seg.file.Close()
+		return errors.Join(removeErr, closeErr)
+	}
+
+	err := l.keepSpare(spare{file: seg.file, name: seg.name, size: seg.size})
+	if isFull(err) {
+		// Even a rename may need space.
+		return l.fs.Remove(seg.name)
+	}
+	return err
 }
 
 // trimSpares cuts larger spares down to the size of new segments. A spare keeps its size if the
