@@ -37,6 +37,10 @@ const (
 // Unfinished ends the name of a directory in Restored for as long as the node is writing it.
 const Unfinished = ".part"
 
+// Moving ends the name of an unfinished directory from which a move can continue (package
+// relocate). Releases that cannot do that see only the suffix Unfinished, and delete it.
+const Moving = ".move" + Unfinished
+
 // GroupMark is an empty file that marks a directory as holding a failover group's volumes.
 const GroupMark = "holdfast-volumes"
 
@@ -205,7 +209,7 @@ func (d *Dir) Discard(path string) error {
 func (d *Dir) DropUnfinished() {
 	entries, _ := d.Files().ReadDir(d.Join(Restored)) // it usually does not exist
 	for _, entry := range entries {
-		if !strings.HasSuffix(entry.Name(), Unfinished) {
+		if !strings.HasSuffix(entry.Name(), Unfinished) || strings.HasSuffix(entry.Name(), Moving) {
 			continue
 		}
 		dir := d.Join(Restored, entry.Name())

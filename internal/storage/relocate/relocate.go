@@ -5,8 +5,9 @@
 // all other bytes are in files that never change (package staging). The replica is closed only for
 // the rest. A fast part stays where it is.
 //
-// The copy grows in a directory that datadir.Dir.DropUnfinished removes, and the original is never
-// changed. The caller records which of the two counts.
+// The copy grows in a staging directory, which outlives a failure or a crash, so that the next
+// attempt continues with the file data that it has. DropUnwanted deletes it. The original stays as
+// it is, and the caller records which of the two counts.
 package relocate
 
 import (
@@ -19,7 +20,6 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/base/clock"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/staging"
@@ -55,30 +55,40 @@ type Copy struct {
 	target  *datadir.Dir
 	files   *staging.Area
 
+	lock        *os.File             // the staging directory, once this attempt has taken it over
 	objects     *diskstore.Duplicate // nil unless open
-	objectBytes int64                // copied so far
+	objectBytes int64                // copied so far, by all attempts
 	passEnded   bool
 }
 
-// defaultTimeout is how long Commit waits for a target that makes no progress. Giving up wastes all
-// that was copied.
-const defaultTimeout = 30 * time.Second
+const (
+	// defaultTimeout is how long Commit waits for a target that makes no progress.
+	defaultTimeout = 30 * time.Second
+	// While clients wait, it waits commitFactor times as long as they would for a write. Giving up
+	// costs them a second pause, and the syncs of a commit take longer than a write.
+	commitFactor = 5
+)
 
 // New plans to copy the replica in source to target. replica is nil if it is not open.
 func New(source string, replica Replica, target *datadir.Dir) *Copy {
-	name := filepath.Base(source) + "." + clock.ID() + datadir.Unfinished
-	files := &staging.Area{Source: source, Dir: target.Join(datadir.Restored, name), Roots: []string{"."}, Omits: omits}
+	dir := target.Join(datadir.Restored, filepath.Base(source)+datadir.Moving)
+	files := &staging.Area{Source: source, Dir: dir, Roots: []string{"."}, Omits: omits}
 	return &Copy{source: source, replica: replica, target: target, files: files}
 }
 
 // omits reports whether a path within the replica's directory is not copied as a whole file.
-func omits(name string) bool {
-	isFileData := path.Dir(name) == storeDir && slices.Contains(diskstore.ObjectNames, path.Base(name))
-	return isFileData || wal.IsSpare(name)
+func omits(name string) bool { return isFileData(name) || wal.IsSpare(name) }
+
+// isFileData reports whether a diskstore.Duplicate stands in for a path within the directory.
+func isFileData(name string) bool {
+	return path.Dir(name) == storeDir && slices.Contains(diskstore.ObjectNames, path.Base(name))
 }
 
 // Survey returns the bytes that have been copied, and an estimate of all.
 func (c *Copy) Survey() (done, total int64, err error) {
+	if err := c.takeOver(); err != nil {
+		return 0, 0, err
+	}
 	done, total, err = c.files.Survey()
 
 	allObjects := c.objectBytes
@@ -91,6 +101,9 @@ func (c *Copy) Survey() (done, total int64, err error) {
 // CopyAhead copies what it can while the replica is open. sealed is the result of
 // wal.Log.SealedFiles. After an error, only Close may be called.
 func (c *Copy) CopyAhead(sealed []string, pace staging.Pacer) error {
+	if err := c.takeOver(); err != nil {
+		return err
+	}
 	if !c.passEnded {
 		if err := c.copyObjects(pace); err != nil {
 			return err
@@ -133,7 +146,7 @@ func (c *Copy) Commit() error {
 	objects := c.objects
 	timeout := defaultTimeout
 	if c.ClientsWait {
-		timeout = objects.Timeout()
+		timeout = commitFactor * objects.StallTimeout()
 	}
 	progress := func() uint64 { return objects.Progress() + c.files.Progress() }
 	return c.lastStep.Run(c.target.Path, timeout, progress, c.commit)
@@ -153,6 +166,9 @@ func (c *Copy) commit() error {
 	if _, err := os.Stat(filepath.Join(c.source, storeDir)); err != nil {
 		return fmt.Errorf("the original has disappeared: %w", err)
 	}
+	if c.lastStep.Abandoned() {
+		return errors.New("the last step has been given up") // the next attempt continues from here
+	}
 	if err := c.target.MoveInto(c.files.Dir, c.finalName()); err != nil {
 		return err
 	}
@@ -171,14 +187,17 @@ func (c *Copy) closeObjects() error {
 	return objects.Close()
 }
 
-// Close discards the copy, unless Commit has succeeded.
+// Close ends the attempt. Unless Commit has succeeded, it leaves the files for the next one.
 func (c *Copy) Close() error {
 	abandoned := c.lastStep.Wait()
-	closeErr := c.closeObjects()
-	dir := c.files.Dir
+	err := c.closeObjects()
 	if abandoned && c.named {
-		dir = c.finalName() // the original has changed meanwhile
+		// The original has changed meanwhile.
+		err = errors.Join(err, c.target.Discard(c.finalName()))
 	}
-	discardErr := c.target.Discard(dir)
-	return errors.Join(closeErr, discardErr)
+	if c.lock != nil {
+		err = errors.Join(err, c.lock.Close())
+		c.lock = nil
+	}
+	return err
 }

@@ -3,6 +3,7 @@ package staging
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -10,7 +11,7 @@ import (
 // if the target hangs. The zero value is ready for use.
 type LastStep struct {
 	working   sync.WaitGroup
-	abandoned bool
+	abandoned atomic.Bool
 }
 
 // Run calls work, but stops waiting for it once progress has stayed the same for timeout. A system
@@ -37,7 +38,7 @@ func (s *LastStep) Run(target string, timeout time.Duration, progress func() uin
 		}
 	}
 
-	s.abandoned = true
+	s.abandoned.Store(true)
 	return fmt.Errorf("the disk of %s has not responded for %v", target, timeout)
 }
 
@@ -45,5 +46,8 @@ func (s *LastStep) Run(target string, timeout time.Duration, progress func() uin
 // whatever it has produced is out of date.
 func (s *LastStep) Wait() (abandoned bool) {
 	s.working.Wait()
-	return s.abandoned
+	return s.Abandoned()
 }
+
+// Abandoned reports whether Run has given up on the work.
+func (s *LastStep) Abandoned() bool { return s.abandoned.Load() }

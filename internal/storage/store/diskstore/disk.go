@@ -83,13 +83,14 @@ func (o Options) forMetadata() Options {
 }
 
 // Disk is a Store in a directory: meta/ belongs to Pebble, objects/ holds one sparse file per
-// object, and trash/ holds files being deleted.
+// object, and trash/ holds files being deleted, and any change map.
 type Disk struct {
 	*metadata
 	*objects
 	dir       string
 	opt       Options
 	duplicate atomic.Pointer[Duplicate] // see RepeatOn
+	tracker   tracker
 }
 
 var _ store.Store = (*Disk)(nil)
@@ -116,22 +117,26 @@ func Open(dir string, opt Options) (*Disk, error) {
 
 	var objs *objects
 	err = opt.retryIfFull(func() (err error) {
-		objs, err = openObjects(dir, opt)
+		objs, err = openObjects(dir, changesFile, opt)
 		return err
 	})
 	if err != nil {
 		return nil, errors.Join(err, meta.close())
 	}
+	objs.expectsReads = opt.ExpectsReads
+	disk := &Disk{metadata: meta, objects: objs, dir: dir, opt: opt}
+
 	err = syncDir(dir)
 	if err == nil && opt.MetadataDir != "" {
 		err = syncDir(filepath.Dir(metadataDir))
 	}
-	if err != nil {
-		return nil, errors.Join(err, meta.close(), objs.close())
+	if err == nil {
+		err = disk.tracker.open(dir)
 	}
-
-	objs.expectsReads = opt.ExpectsReads
-	return &Disk{metadata: meta, objects: objs, dir: dir, opt: opt}, nil
+	if err != nil {
+		return nil, errors.Join(err, disk.Close())
+	}
+	return disk, nil
 }
 
 // Space implements Store.
@@ -144,4 +149,6 @@ func space(dir string) (free, total uint64, err error) {
 
 // Close flushes the metadata and closes the store. All snapshots must be closed first. It does not
 // sync the objects; a preceding checkpoint must do that.
-func (d *Disk) Close() error { return errors.Join(d.metadata.close(), d.objects.close()) }
+func (d *Disk) Close() error {
+	return errors.Join(d.metadata.close(), d.objects.close(), d.tracker.close())
+}

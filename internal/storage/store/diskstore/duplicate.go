@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,14 +31,16 @@ import (
 // after it. A late repetition may undo what the pass has seen, but only until the next ones.
 //
 // A failure of the duplicate never reaches the store's callers. It only ends the duplicate. So does
-// a disk that hangs: after duplicateTimeout, or after Timeout while the queue is full.
+// a disk that hangs: after duplicateTimeout, or after StallTimeout while the queue is full. Another
+// Duplicate in the same directory then continues the work (resume.go).
 type Duplicate struct {
 	// source supplies the paths of the originals. It has no open files.
-	source  *objects
-	target  *objects
-	locks   [64]wait.Mutex // by the ID of the object
-	working sync.WaitGroup // see locked
-	err     atomic.Pointer[error]
+	source   *objects
+	target   *objects
+	progress *changeMap     // of the target
+	locks    [64]wait.Mutex // by the ID of the object
+	working  sync.WaitGroup // see locked
+	err      atomic.Pointer[error]
 	// writeProgress is the target's WriteProgress. showsSyncs means that it changes during a sync.
 	writeProgress func() uint64
 	showsSyncs    bool
@@ -51,17 +54,19 @@ type Duplicate struct {
 	// The pass owns the remaining fields.
 	buffer        []byte
 	unsyncedBytes int64
+	earlier       changes  // progress as it was when the pass began
+	reached       position // how far this pass has come
 }
 
 // repetition is a change that has yet to be made on a duplicate.
 type repetition struct {
-	id     uint64
+	span   objectSpan
 	bytes  int // what it counts for in the queue
 	change func(*objects) error
 }
 
 // ObjectNames lists what a Duplicate stands in for in the directory of a store.
-var ObjectNames = []string{"objects", "trash", chunksFile}
+var ObjectNames = []string{ObjectsDir, trashDir, chunksFile}
 
 const (
 	// duplicateStepBytes limits how long a change waits for the pass.
@@ -70,13 +75,17 @@ const (
 	// disk never wait behind much. Each step counts as at least duplicateMinCost.
 	duplicateSyncBytes = 16 << 20
 	duplicateMinCost   = 16 << 10
-	// duplicateTimeout is generous, because a failure may cost days of copying.
+	// duplicateTimeout is generous, because no client waits for it.
 	duplicateTimeout = 30 * time.Second
 	// duplicateQueueBytes bridges the pauses of the target. Once that much is queued, clients wait
 	// for each change to be repeated.
 	duplicateQueueBytes = 32 << 20
-	// clientsTimeout is how long clients wait for a target that completes no write.
-	clientsTimeout = 5 * time.Second
+	// clientsTimeout is how long clients wait for a target that completes no write. Giving up costs
+	// little, but a disk that is only slow must be able to finish a move while clients write.
+	clientsTimeout = time.Second
+	// blindFactor lengthens that on a file system such as ZFS, on which a slow sync cannot be told
+	// from a hang.
+	blindFactor = 5
 	// duplicateKeptFree is the space that a reservation leaves free on the target.
 	duplicateKeptFree = 128 << 20
 )
@@ -87,53 +96,63 @@ var (
 	errDuplicateHangs  = fmt.Errorf("one of the two disks has not responded for %v", duplicateTimeout)
 )
 
-// NewDuplicate creates an empty duplicate in targetDir of the store in sourceDir. If that store is
-// open, the caller must pass the result to Disk.RepeatOn before calling CopyAll.
+// NewDuplicate creates a duplicate in targetDir of the store in sourceDir. If that store is open,
+// the caller must pass the result to Disk.RepeatOn before calling CopyAll. Any earlier duplicate in
+// targetDir, of whichever store, must have been closed.
 func NewDuplicate(sourceDir, targetDir string) (*Duplicate, error) {
 	bits, err := readChunkBits(sourceDir)
 	if err != nil {
 		return nil, err
 	}
 
-	target, err := openObjects(targetDir, Options{OpenFiles: 64, DirtyBytes: duplicateSyncBytes})
+	target, err := openObjects(targetDir, progressFile, Options{OpenFiles: 64, DirtyBytes: duplicateSyncBytes})
 	if err != nil {
 		return nil, err
 	}
 	target.expectsReads = func() bool { return false }
+	progress, err := openProgress(targetDir)
+	if err != nil {
+		return nil, errors.Join(err, target.close())
+	}
 
-	source := &objects{root: filepath.Join(sourceDir, "objects"), offsetBits: bits}
+	source := &objects{root: filepath.Join(sourceDir, ObjectsDir), offsetBits: bits}
 	return &Duplicate{
-		source: source, target: target,
+		source: source, target: target, progress: progress,
 		writeProgress: target.WriteProgress, showsSyncs: target.host.completedWrites() != 0,
 	}, nil
 }
 
 // RepeatOn makes the store repeat all changes to objects on a duplicate, until that is closed. Any
-// earlier duplicate fails.
+// earlier duplicate fails. From now on until ForgetChanges, the store also records which regions
+// change, even after it has been opened again.
 func (d *Disk) RepeatOn(duplicate *Duplicate) {
+	if err := d.tracker.start(duplicate.progress.id); err != nil {
+		duplicate.fail(err)
+	}
 	if earlier := d.duplicate.Swap(duplicate); earlier != nil {
 		earlier.fail(errors.New("store: another duplicate has taken the place of this one"))
 	}
 }
 
-// repeat queues a change for the duplicate, if there is one. change must not refer to memory that
-// is reused.
-func (d *Disk) repeat(id uint64, change func(*objects) error) {
-	if duplicate := d.liveDuplicate(); duplicate != nil {
-		duplicate.enqueue(repetition{id: id, bytes: duplicateMinCost, change: change})
+// repeat records a change that has been made, and queues it for the duplicate, if there is one.
+// change must not refer to memory that is reused.
+func (d *Disk) repeat(span objectSpan, change func(*objects) error) {
+	if duplicate := d.noteChange(span); duplicate != nil {
+		duplicate.enqueue(repetition{span: span, bytes: duplicateMinCost, change: change})
 	}
 }
 
 // repeatWrite is like repeat for a write, whose data it copies.
 func (d *Disk) repeatWrite(id uint64, off int64, data []byte) {
-	duplicate := d.liveDuplicate()
+	span := objectSpan{id: id, off: off, length: int64(len(data))}
+	duplicate := d.noteChange(span)
 	if duplicate == nil {
 		return
 	}
 
 	kept := slices.Clone(data)
 	write := func(o *objects) error { return o.WriteObject(id, off, kept) }
-	duplicate.enqueue(repetition{id: id, bytes: max(len(kept), duplicateMinCost), change: write})
+	duplicate.enqueue(repetition{span: span, bytes: max(len(kept), duplicateMinCost), change: write})
 }
 
 // enqueue adds a change to the queue once that has room, unless the duplicate fails.
@@ -149,7 +168,7 @@ func (d *Duplicate) enqueue(change repetition) {
 
 		select {
 		case <-advanced:
-		case <-time.After(d.Timeout() / checks):
+		case <-time.After(d.StallTimeout() / checks):
 			idle++
 			if now := d.Progress(); now != position {
 				position = now
@@ -160,13 +179,12 @@ func (d *Duplicate) enqueue(change repetition) {
 	d.fail(errDuplicateStalls)
 }
 
-// Timeout returns how long Progress may stay the same while clients are waiting. It is long on a
-// file system such as ZFS, on which a slow sync cannot be told from a hang.
-func (d *Duplicate) Timeout() time.Duration {
+// StallTimeout returns how long Progress may stay the same while clients wait for the queue.
+func (d *Duplicate) StallTimeout() time.Duration {
 	if d.showsSyncs {
 		return clientsTimeout
 	}
-	return duplicateTimeout
+	return blindFactor * clientsTimeout
 }
 
 // tryEnqueue returns false if the change must wait for room.
@@ -198,7 +216,7 @@ func (d *Duplicate) repeatQueued() {
 		next := d.queue[0]
 		d.mu.Unlock()
 		d.awaitWriteback()
-		_ = d.locked(next.id, func() error { return next.change(d.target) }) // Sync reports it
+		_ = d.locked(next.span.id, func() error { return d.repeatOne(next) }) // Sync reports it
 		d.mu.Lock()
 
 		d.queue[0] = repetition{} // The array must not keep the data alive.
@@ -207,6 +225,13 @@ func (d *Duplicate) repeatQueued() {
 		d.repeated.Add(1)
 		d.advanced.Signal()
 	}
+}
+
+func (d *Duplicate) repeatOne(next repetition) error {
+	if err := d.progress.mark(next.span); err != nil {
+		return err
+	}
+	return next.change(d.target)
 }
 
 // awaitWriteback keeps the repetitions at the pace of the target.
@@ -245,8 +270,10 @@ func (d *Disk) AwaitWriteback(ctx context.Context) { d.writeback.await(ctx) }
 // WritebackIsBehind reports whether AwaitWriteback would wait. It is cheap.
 func (d *Disk) WritebackIsBehind() bool { return d.writeback.holds.Load() }
 
-// liveDuplicate returns the duplicate on which changes are repeated, or nil.
-func (d *Disk) liveDuplicate() *Duplicate {
+// noteChange marks a span in the change map, and returns the duplicate on which to repeat the
+// change, or nil. In this order, a new duplicate either finds the mark or gets the change.
+func (d *Disk) noteChange(span objectSpan) *Duplicate {
+	d.updateChanges(func(changes *changeMap) error { return changes.mark(span) })
 	if duplicate := d.duplicate.Load(); duplicate != nil && duplicate.Err() == nil {
 		return duplicate
 	}
@@ -302,6 +329,12 @@ type Pacer = func(step func(limit int64) (int64, error)) error
 // error wraps store.ErrUnreadable.
 func (d *Duplicate) CopyAll(pace Pacer) error {
 	d.buffer = make([]byte, duplicateStepBytes)
+	if err := d.resume(); err != nil {
+		return err
+	}
+	if err := d.removeOrphans(pace); err != nil {
+		return err
+	}
 
 	var copyErr error
 	listErr := d.source.ListObjects(func(id uint64) bool {
@@ -311,7 +344,11 @@ func (d *Duplicate) CopyAll(pace Pacer) error {
 	if err := errors.Join(listErr, copyErr); err != nil {
 		return err
 	}
-	return d.checkSource()
+	if err := d.checkSource(); err != nil {
+		return err
+	}
+	d.reached = endOfPass
+	return nil
 }
 
 // checkSource tells a disk that was unmounted from one whose objects were removed.
@@ -323,13 +360,16 @@ func (d *Duplicate) checkSource() error {
 }
 
 func (d *Duplicate) copyObject(id uint64, pace Pacer) error {
-	extra, err := d.source.extraChunks(id)
+	var parts []chunkCursor
+	err := d.paced(pace, id, func() (err error) {
+		parts, err = d.planObject(id)
+		return err
+	})
 	if err != nil {
 		return err
 	}
 
-	for _, chunk := range append([]uint32{0}, extra...) {
-		cursor := chunkCursor{key: fileKey{id: id, chunk: chunk}}
+	for _, cursor := range parts {
 		for !cursor.done {
 			if err := pace(func(limit int64) (int64, error) { return d.step(&cursor, limit) }); err != nil {
 				return err
@@ -342,20 +382,23 @@ func (d *Duplicate) copyObject(id uint64, pace Pacer) error {
 			}
 		}
 	}
+	d.reached = positionAt(id, math.MaxInt64)
 	return nil
 }
 
-// chunkCursor is the position of the pass within a host file.
+// chunkCursor is the position of the pass within a part of a host file.
 type chunkCursor struct {
 	key fileKey
-	off int64
-	// end is the size that the file had when the pass reached it. What is appended later is
-	// repeated anyway, and the pass must not chase it.
-	end int64
+	// The part ends at end, but at most at the size that the file had when the pass reached it.
+	// What is appended later is repeated anyway, and the pass must not chase it.
+	off, end int64
 	// hole is where the data at off was last seen to end. Finding that can mean a walk of all
 	// extents.
 	hole int64
-	done bool
+
+	clears      bool // the copy may have outdated data where the part has holes
+	last        bool // no other part of the file follows
+	begun, done bool
 }
 
 // step copies the next piece of a host file. It opens the file anew, because the object may have
@@ -379,15 +422,15 @@ func (d *Duplicate) step(cursor *chunkCursor, limit int64) (int64, error) {
 		if err != nil {
 			return store.Unreadable("examine an object", err)
 		}
-		if cursor.off == 0 {
-			cursor.end = info.Size()
+		if err := d.beginPart(cursor, info.Size()); err != nil {
+			return err
 		}
 
 		copied, err = d.copyPiece(original, cursor, min(limit, duplicateStepBytes))
-		if err != nil || cursor.off < cursor.end {
+		cursor.done = cursor.off >= cursor.end
+		if err != nil || !cursor.done || !cursor.last {
 			return err
 		}
-		cursor.done = true
 		return d.copyShape(original, cursor.key, info.Size())
 	})
 	if err != nil {
@@ -395,7 +438,23 @@ func (d *Duplicate) step(cursor *chunkCursor, limit int64) (int64, error) {
 	}
 
 	d.unsyncedBytes += max(copied, duplicateMinCost)
+	d.reached = positionAt(cursor.key.id, d.start(cursor.key)+min(cursor.off, cursor.end))
 	return copied, nil
+}
+
+// beginPart prepares for copying a part of a host file that now has the given size, unless that has
+// been done.
+func (d *Duplicate) beginPart(cursor *chunkCursor, size int64) error {
+	if cursor.begun {
+		return nil
+	}
+	cursor.begun = true
+	cursor.end = min(cursor.end, size)
+
+	if !cursor.clears || cursor.off >= cursor.end {
+		return nil
+	}
+	return d.target.PunchObject(cursor.key.id, cursor.off, cursor.end-cursor.off)
 }
 
 // start returns the offset within its object at which a host file of the source begins. The target
@@ -405,10 +464,15 @@ func (d *Duplicate) start(key fileKey) int64 { return int64(key.chunk) << d.sour
 // copyPiece copies the data that follows the cursor, up to the next hole, and advances the cursor.
 func (d *Duplicate) copyPiece(original *os.File, cursor *chunkCursor, limit int64) (int64, error) {
 	from, err := original.Seek(cursor.off, unix.SEEK_DATA)
+	onlyHoleIsLeft := errors.Is(err, unix.ENXIO) || err == nil && from >= cursor.end
+	if onlyHoleIsLeft {
+		cursor.off = cursor.end
+		return 0, nil
+	}
 	if err == nil && from >= cursor.hole {
 		cursor.hole, err = original.Seek(from, unix.SEEK_HOLE)
 	}
-	if errors.Is(err, unix.ENXIO) { // only a hole is left
+	if errors.Is(err, unix.ENXIO) { // the file has just been shortened
 		cursor.off = cursor.end
 		return 0, nil
 	}
@@ -417,7 +481,7 @@ func (d *Duplicate) copyPiece(original *os.File, cursor *chunkCursor, limit int6
 	}
 
 	// A concurrent change may have shortened the piece. That change has yet to be repeated.
-	piece := d.buffer[:min(limit, cursor.hole-from)]
+	piece := d.buffer[:min(limit, cursor.hole-from, cursor.end-from)]
 	length, err := original.ReadAt(piece, from)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return 0, store.Unreadable(fmt.Sprintf("read object %x", cursor.key.id), err)
@@ -465,7 +529,9 @@ func (d *Duplicate) Sync() error {
 	if err := d.target.SyncObjects(context.Background()); err != nil {
 		return err
 	}
-	return d.Err()
+
+	// The position needs no sync of its own, because an earlier one is true too.
+	return errors.Join(d.progress.advance(d.reached), d.Err())
 }
 
 // Close ends the repetition of changes, and leaves the files in place. It must be called once, and
@@ -479,6 +545,10 @@ func (d *Duplicate) Close() error {
 		_ = d.locked(id, nil) // it only waits for a change that is being repeated
 	}
 	d.working.Wait()
-	d.buffer = nil // the store may keep its pointer to d
-	return d.target.close()
+
+	// The store may keep its pointer to d.
+	d.buffer = nil
+	d.earlier.bitmap = nil
+	d.progress.bitmap = nil
+	return errors.Join(d.target.close(), d.progress.file.Close())
 }

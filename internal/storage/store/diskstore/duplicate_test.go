@@ -174,7 +174,7 @@ func TestHangingDuplicateIsGivenUp(t *testing.T) {
 
 		thaw := make(chan error)
 		for range 2 {
-			d.repeat(1, func(*objects) error { return <-thaw })
+			d.repeat(wholeObject(1), func(*objects) error { return <-thaw })
 		}
 		if err := duplicate.Sync(); !errors.Is(err, errDuplicateHangs) {
 			t.Errorf("got %v, want %v", err, errDuplicateHangs)
@@ -196,7 +196,7 @@ func TestHangingDuplicateSparesClients(t *testing.T) {
 		duplicate.writeProgress = func() uint64 { return 0 }
 
 		began := time.Now()
-		d.repeat(1, func(*objects) error {
+		d.repeat(wholeObject(1), func(*objects) error {
 			time.Sleep(20 * time.Second)
 			return nil
 		})
@@ -208,12 +208,12 @@ func TestHangingDuplicateSparesClients(t *testing.T) {
 
 		began = time.Now()
 		thaw := make(chan error)
-		d.repeat(1, func(*objects) error { return <-thaw })
+		d.repeat(wholeObject(1), func(*objects) error { return <-thaw })
 		for range 100 {
 			d.repeatWrite(1, 0, make([]byte, 1<<20))
 		}
-		if waited := time.Since(began); waited > 6*time.Second {
-			t.Errorf("the writes have waited for %v, want at most 6 s", waited)
+		if waited := time.Since(began); waited > 1100*time.Millisecond {
+			t.Errorf("the writes have waited for %v, want at most 1.1 s", waited)
 		}
 		if err := duplicate.Sync(); !errors.Is(err, errDuplicateStalls) {
 			t.Errorf("Sync: got %v, want %v", err, errDuplicateStalls)
@@ -233,12 +233,12 @@ func TestSlowDuplicateIsKept(t *testing.T) {
 		duplicate.showsSyncs = true
 		duplicate.writeProgress = func() uint64 { return uint64(time.Now().Unix()) }
 
-		d.repeat(1, func(*objects) error {
+		d.repeat(wholeObject(1), func(*objects) error {
 			time.Sleep(20 * time.Second)
 			return nil
 		})
 		for range duplicateQueueBytes/duplicateMinCost + 1 {
-			d.repeat(1, func(*objects) error { return nil })
+			d.repeat(wholeObject(1), func(*objects) error { return nil })
 		}
 		check(t, duplicate.Sync())
 		check(t, duplicate.Close())

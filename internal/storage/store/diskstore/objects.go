@@ -60,15 +60,19 @@ const (
 	syncWorkers = 4
 )
 
+// ObjectsDir is the directory of the objects, within that of a store.
+const ObjectsDir = "objects"
+
 // noObject is the value of objects.lastLinkedID that makes the next ShareObject check its link
 // again.
 const noObject = 0
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 
-func openObjects(dir string, opt Options) (*objects, error) {
+// openObjects opens the objects in dir. changeMapName is the file in their trash that is kept.
+func openObjects(dir, changeMapName string, opt Options) (*objects, error) {
 	objs := &objects{
-		root:       filepath.Join(dir, "objects"),
+		root:       filepath.Join(dir, ObjectsDir),
 		epoch:      1,
 		dirtyFiles: map[fileKey]struct{}{},
 		dirtyDirs:  map[string]struct{}{},
@@ -99,7 +103,7 @@ func openObjects(dir string, opt Options) (*objects, error) {
 	if objs.host, err = openHostFS(objs.root); err != nil {
 		return nil, err
 	}
-	if objs.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
+	if objs.trash, err = openTrash(filepath.Join(dir, trashDir), changeMapName); err != nil {
 		return nil, errors.Join(err, objs.host.dir.Close())
 	}
 
@@ -151,7 +155,7 @@ func basePath(root string, id uint64) string {
 // ObjectFile returns the path of an object's host file in the store in dir, whether or not the file
 // exists, and reports whether that file holds the entire object.
 func ObjectFile(dir string, id uint64) (path string, whole bool) {
-	path = basePath(filepath.Join(dir, "objects"), id)
+	path = basePath(filepath.Join(dir, ObjectsDir), id)
 	_, err := os.Lstat(path + chunkSuffix)
 	return path, isNotExist(err)
 }

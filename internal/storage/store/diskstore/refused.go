@@ -46,11 +46,11 @@ func (o *Options) mayWait() bool { return o.OnFull != nil && !o.abandoned.Load()
 
 // modify makes a change to an object, and repeats it on any duplicate. All changes must go through
 // it or repeatWrite.
-func (d *Disk) modify(id uint64, change func(*objects) error) error {
+func (d *Disk) modify(span objectSpan, change func(*objects) error) error {
 	if err := d.opt.retryIfFull(func() error { return change(d.objects) }); err != nil {
 		return err
 	}
-	d.repeat(id, change)
+	d.repeat(span, change)
 	return nil
 }
 
@@ -65,20 +65,22 @@ func (d *Disk) WriteObject(id uint64, off int64, data []byte) error {
 
 // TruncateObject implements Store.
 func (d *Disk) TruncateObject(id uint64, size int64) error {
-	return d.modify(id, func(o *objects) error { return o.TruncateObject(id, size) })
+	return d.modify(wholeObject(id), func(o *objects) error { return o.TruncateObject(id, size) })
 }
 
 // PunchObject implements Store.
 func (d *Disk) PunchObject(id uint64, off, length int64) error {
-	return d.modify(id, func(o *objects) error { return o.PunchObject(id, off, length) })
+	span := objectSpan{id: id, off: off, length: length}
+	return d.modify(span, func(o *objects) error { return o.PunchObject(id, off, length) })
 }
 
 // AllocateObject implements Store.
 func (d *Disk) AllocateObject(id uint64, off, length int64) error {
-	return d.modify(id, func(o *objects) error { return o.allocate(id, off, length, d.opt.KeptFree()) })
+	span := objectSpan{id: id, off: off, length: length}
+	return d.modify(span, func(o *objects) error { return o.allocate(id, off, length, d.opt.KeptFree()) })
 }
 
 // RemoveObject implements Store. A copy-on-write file system may need space even for that.
 func (d *Disk) RemoveObject(id uint64) error {
-	return d.modify(id, func(o *objects) error { return o.RemoveObject(id) })
+	return d.modify(wholeObject(id), func(o *objects) error { return o.RemoveObject(id) })
 }

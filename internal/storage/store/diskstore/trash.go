@@ -16,6 +16,7 @@ import (
 // trash deletes files in the background, because deleting a large file is slow.
 type trash struct {
 	dir  string
+	keep string // the name of a file that is not deleted
 	mu   sync.Mutex
 	next int64
 
@@ -28,13 +29,17 @@ type trash struct {
 // stalling the host's journal.
 const trashStepBytes = 1 << 30
 
-func openTrash(dir string) (*trash, error) {
+// trashDir is the directory of the trash, within that of a store.
+const trashDir = "trash"
+
+func openTrash(dir, keep string) (*trash, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
 
 	t := &trash{
-		dir: dir,
+		dir:  dir,
+		keep: keep,
 		// Names must not collide with names left by an earlier run.
 		next: time.Now().UnixNano(),
 		wake: make(chan struct{}, 1),
@@ -98,6 +103,9 @@ func (t *trash) empty() {
 			return // io.EOF after the last name
 		}
 		for _, name := range names {
+			if name == t.keep {
+				continue
+			}
 			if !t.delete(filepath.Join(t.dir, name)) {
 				return
 			}
