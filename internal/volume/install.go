@@ -439,6 +439,10 @@ func (v *Volume) markInvalid(point resumePoint) error {
 	batch.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})
 	batch.Set(schema.KeyValid, []byte{invalidMark})
 	batch.Set(schema.KeyResume, point.encode())
+	if !point.includes(pointAt(1)) {
+		// Inodes that the image takes for new get new places, even for their old blocks.
+		batch.Delete(schema.KeyDoubted)
+	}
 	if err := v.base.Store.Commit(&batch); err != nil {
 		return err
 	}

@@ -79,6 +79,7 @@ type Blocks interface {
 	Supply(ranges []content.Range, yield func(b *content.Blocks) error) (damaged []content.Range, err error)
 	SupplyBulk(ctx context.Context, ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error)
 	Take(answers ...*content.Blocks) (content.Outcome, error)
+	Recheck(ctx context.Context, found func(bytes uint64)) error
 	Settle(ctx context.Context) error
 	SaveProgress(ctx context.Context) error
 	Verify(r content.Range, from content.Source) (content.Faults, error)

@@ -40,6 +40,9 @@ type rebuildPass struct {
 func (h *Healer) rebuild(ctx context.Context) error {
 	installs := h.installs.Load()
 	missingBefore := h.Blocks.Missing()
+	if err := h.recheck(ctx); err != nil {
+		return err
+	}
 	unobtainable, err := h.fetchMissing(ctx)
 	if err != nil {
 		return err
@@ -74,6 +77,23 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		return errFruitless
 	}
 	return nil
+}
+
+// recheck takes the missing blocks that are intact on this replica's own disk, if it has started
+// from the files of a former member. The rate of rebuilds does not apply, because nothing is sent.
+func (h *Healer) recheck(ctx context.Context) error {
+	var total uint64
+	err := h.Blocks.Recheck(ctx, func(bytes uint64) {
+		total += bytes
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.meter.totalBytes += bytes
+	})
+
+	if total > 0 {
+		h.Log.Info("verified file data that was already on this node's disk", "bytes", total)
+	}
+	return err
 }
 
 // fetchMissing asks once for each missing block, at the rate of rebuilds, and returns the bytes

@@ -49,6 +49,7 @@ var (
 	KeyPredecessor = []byte("mpredecessor") // predecessor.Server, in JSON
 	KeySwitch      = []byte("mswitch")      // Switch, in JSON
 	KeyCheckpoint  = []byte("xcheckpoint")  // index u64: object writes up to it are durable
+	KeyDoubted     = []byte("xdoubted")     // index u64: missing blocks up to it may be in their places
 	KeyResume      = []byte("xresume")      // resumePoint of an unfinished Install
 	KeyValid       = []byte("xvalid")       // u8: 0 while an Install or a Builder is unfinished
 )
