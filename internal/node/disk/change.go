@@ -35,6 +35,11 @@ func (c Candidate) Dir() *datadir.Dir { return c.disk.Dir }
 // Space returns the free space and the size of the disk, in bytes. It waits for the disk.
 func (c Candidate) Space() (free, total uint64, err error) { return c.disk.Space.Space() }
 
+// OtherOwner is datadir.Dir.OtherOwner for the candidate's name. It waits for the disk.
+func (c Candidate) OtherOwner() (node string, err error) {
+	return c.disk.Dir.OtherOwner(c.disk.set.claimFor(c.disk.Name, datadir.Resume))
+}
+
 // Check returns the error with which Add would refuse the directory for what it holds. It gives up
 // on a disk that hangs.
 func (c Candidate) Check(ctx context.Context, intent datadir.Intent) error {

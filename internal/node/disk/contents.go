@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/relocate"
 	"holdfast/internal/storage/wal"
 )
 
@@ -17,6 +19,8 @@ import (
 type Contents struct {
 	// Replicas describes the directories in datadir.Volumes, by the IDs of their Raft groups.
 	Replicas map[uint32]ReplicaDir
+	// Staged has the IDs of the replicas that have begun to move to the disk (package relocate).
+	Staged map[uint32]bool
 	// HasKept is set if datadir.Kept is not empty.
 	HasKept bool
 }
@@ -30,10 +34,18 @@ type ReplicaDir struct {
 }
 
 func readContents(dir *datadir.Dir) Contents {
-	contents := Contents{Replicas: map[uint32]ReplicaDir{}}
+	contents := Contents{Replicas: map[uint32]ReplicaDir{}, Staged: map[uint32]bool{}}
 
 	kept, _ := dir.Files().ReadDir(dir.Join(datadir.Kept)) // it usually does not exist
 	contents.HasKept = len(kept) > 0
+
+	restored, _ := dir.Files().ReadDir(dir.Join(datadir.Restored)) // likewise
+	for _, entry := range restored {
+		name, isStaged := strings.CutSuffix(entry.Name(), datadir.Moving)
+		if id, ok := datadir.VolumeID(name); ok && isStaged {
+			contents.Staged[id] = true
+		}
+	}
 
 	// A replica reports its own errors when it is opened.
 	names, _ := dir.VolumeDirs()
@@ -50,8 +62,8 @@ func readContents(dir *datadir.Dir) Contents {
 }
 
 // makeSpaceToStart discards unfinished restores. If the disk is full, it makes enough space for the
-// node to start: it removes the ballast, spare log segments, partially received copies, and files
-// already due for deletion. It must run before the node writes anything to the disk.
+// node to start: it removes the ballast, spare log segments, partially received or moved copies,
+// and files already due for deletion. It must run before the node writes anything to the disk.
 func (d *Disk) makeSpaceToStart() error {
 	full, err := d.Space.PrepareStart()
 	if err != nil {
@@ -60,6 +72,10 @@ func (d *Disk) makeSpaceToStart() error {
 	d.Dir.DropUnfinished()
 	if !full {
 		return nil
+	}
+
+	if err := relocate.DropUnwanted(d.Dir, func(string) bool { return false }); err != nil {
+		d.Dir.Log.Error("failed to delete the files of an unfinished move", "err", err)
 	}
 
 	files := d.Dir.Files()

@@ -206,14 +206,6 @@ func (a *Admin) perform(
 	return result, nil
 }
 
-// intentOf returns what a change that adds or replaces a disk accepts in its directory.
-func intentOf(change peerapi.DiskChange) datadir.Intent {
-	if change.Action == api.DiskReplace {
-		return datadir.Replace
-	}
-	return datadir.Add
-}
-
 // add starts to use a disk, in place of any of that name that is out of use.
 func (a *Admin) add(ctx context.Context, change peerapi.DiskChange, settings *config.Local) error {
 	disks := a.cfg.Disks
@@ -222,13 +214,20 @@ func (a *Admin) add(ctx context.Context, change peerapi.DiskChange, settings *co
 	}
 
 	candidate := disks.Candidate(change.Name, change.Dir, settings)
-	if err := disks.Add(ctx, candidate, intentOf(change), settings); err != nil {
+	intent, err := a.intentOf(ctx, change, candidate)
+	if err != nil {
+		return err
+	}
+	if err := disks.Add(ctx, candidate, intent, settings); err != nil {
 		return err
 	}
 
-	if change.Action == api.DiskReplace {
+	switch intent {
+	case datadir.TakeOver:
+		a.note(ctx, "now uses disk %s in %s, which it has taken over from a former node", change.Name, change.Dir)
+	case datadir.Replace:
 		a.note(ctx, "now uses disk %s in %s, in place of a failed one", change.Name, change.Dir)
-	} else {
+	default:
 		a.note(ctx, "now uses disk %s in %s", change.Name, change.Dir)
 	}
 	return nil

@@ -175,7 +175,11 @@ func (a *Admin) checkContents(ctx context.Context, change peerapi.DiskChange) er
 	}
 
 	candidate := disks.Candidate(change.Name, change.Dir, a.cfg.Settings.Load())
-	err := candidate.Check(ctx, intentOf(change))
+	intent, err := a.intentOf(ctx, change, candidate)
+	if err != nil {
+		return err
+	}
+	err = candidate.Check(ctx, intent)
 
 	// Replacing is advised only where it would be accepted.
 	if err != nil && change.Action == api.DiskAdd && candidate.Check(ctx, datadir.Replace) == nil {

@@ -145,6 +145,13 @@ func (m *Manager) Assign(state *cluster.State, index uint64) {
 			m.ensureLocked(uint32(id))
 		}
 	}
+
+	// A replica may have been discarded while the target of its move was absent.
+	for _, one := range m.cfg.Disks.ForVolumes() {
+		for id := range one.Contents().Staged {
+			m.ensureLocked(id)
+		}
+	}
 	m.wakeAllLocked()
 }
 

@@ -170,7 +170,7 @@ func (r *replica) startMove() {
 	})
 }
 
-// cancelMove implements stepCancelMove. It deletes what the move has copied in the background.
+// cancelMove implements stepCancelMove. The attempt ends in the background.
 func (r *replica) cancelMove() {
 	m := r.move
 	r.move = nil
@@ -192,7 +192,7 @@ func (r *replica) cancelMove() {
 	})
 }
 
-// cleanUp deletes what an attempt has left, once its background work has ended.
+// cleanUp closes the files of an attempt, once its background work has ended.
 func (m *move) cleanUp() {
 	<-m.prepared
 	defer m.used.release()
@@ -205,6 +205,11 @@ func (m *move) cleanUp() {
 	defer target.DoChoresSoon()
 	if err := m.files.Close(); err != nil {
 		target.Dir.Log.Warn("failed to delete the files of an unfinished move", "err", err)
+	}
+
+	// The volumes on the target need the space more than a move that may never fit.
+	if errors.Is(m.err, errDoesNotFit) || capacity.IsFull(m.err) {
+		dropStagingOn(target, m.vol.ID)
 	}
 }
 
@@ -501,7 +506,7 @@ func (m *move) checkRoom(bytes int64) (*capacity.Guard, error) {
 	reserve := m.route.reserve(m, total)
 	need := uint64(bytes) + reserve + target.Space.MinFree()
 	if free < need {
-		return nil, fmt.Errorf("the files do not fit in %s: free %s there", target.Dir.Path, humanize.IBytes(need-free))
+		return nil, fmt.Errorf("%w in %s: free %s there", errDoesNotFit, target.Dir.Path, humanize.IBytes(need-free))
 	}
 	return &capacity.Guard{Disk: &target.Space, Reserve: reserve}, nil
 }

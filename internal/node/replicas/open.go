@@ -111,14 +111,17 @@ func (m *Manager) openTurn(on *disk.Disk) *turn {
 	return m.openTurns[on.Name]
 }
 
-// openServer opens a replica with data. The initial files of a restored or recovered volume are
-// moved into place first.
+// openServer opens a replica with data. The initial files of a restored or recovered volume, or
+// those that have survived a former node, are moved into place first.
 func (r *replica) openServer(cfg *volumeserver.Config) (Member, error) {
 	m := r.manager
 	vol := r.vol
 	home := r.place.disk
 
 	if err := m.moveFormer(vol, home, cfg.Dir); err != nil {
+		return nil, err
+	}
+	if err := r.reuseSurvivor(cfg); err != nil {
 		return nil, err
 	}
 	if err := r.prepareFastPart(cfg.Dir); err != nil {

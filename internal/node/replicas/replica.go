@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/disk"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
@@ -64,6 +65,8 @@ type replica struct {
 	refusal string
 	move    *move
 	retry   moveRetry
+	// abandoned has the disks with staging directories from which no move will continue.
+	abandoned []*disk.Disk
 	// hasJustMoved is set from commitMove until the replica is opened again.
 	hasJustMoved bool
 
@@ -152,6 +155,12 @@ func (r *replica) take(chosen step) (again bool) {
 	case stepDropLeftover:
 		r.dropLeftover()
 		return false // its outcome is not known yet
+	case stepDropStaging:
+		r.dropStaging()
+		return false // likewise
+	case stepDropRecord:
+		r.dropRecord()
+		return false // likewise
 	case stepClose:
 		r.close()
 	case stepStop:
@@ -212,6 +221,7 @@ func (r *replica) observe() facts {
 
 	r.observeMember(&f)
 	r.observeMove(&f)
+	r.observeAbandoned(&f)
 	return f
 }
 

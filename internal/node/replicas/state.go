@@ -27,6 +27,14 @@ package replicas
 //	failed     retryMove   wanted, with a longer delay
 //	outdated   cancelMove  none, or wanted
 //
+// The next attempt to move a whole replica continues from the staging directory of the last, so
+// neither retryMove nor cancelMove deletes that, unless the target lacks room. Two other steps tidy
+// up, in any state but halted and stopping, unless the replica is undecided:
+//
+//	step         precondition
+//	dropStaging  a ready disk has a staging directory, and is not where the replica is to move
+//	dropRecord   the open replica records its changes for a move, and is not to move
+//
 // # When files are deleted
 //
 // Only two steps delete a replica's directory, and both move it to the trash first:
@@ -42,7 +50,8 @@ package replicas
 // Otherwise, a move deletes only what it has copied itself, and the log and metadata that it has
 // replaced. A directory that the ledger does not name is never deleted. Below this package, a
 // replica that is receiving a full copy discards the data that this replaces, and an incomplete
-// copy when it runs out of space (volumeserver.DiscardPartial).
+// copy when it runs out of space (volumeserver.DiscardPartial). The files that an absent replica
+// has taken over from a former node when it opened (reuseSurvivor) count as its own.
 type state int
 
 const (
@@ -154,6 +163,10 @@ type facts struct {
 	// open it may change its files, and the move would have to start over.
 	holdsStill bool
 
+	// These concern what is left of moves that are no longer wanted.
+	abandonedStaging bool
+	abandonedRecord  bool
+
 	// tried has the steps that have failed since the replica was last woken.
 	tried steps
 }
@@ -177,6 +190,8 @@ const (
 	stepCommitMove
 	stepRetryMove
 	stepCancelMove
+	stepDropStaging
+	stepDropRecord
 )
 
 // steps is a set of steps.
@@ -197,11 +212,21 @@ func next(f facts) step {
 		return stepIdle
 	case stopping:
 		return whileStopping(f)
-	case open:
-		return whileOpen(f)
+	}
+
+	// These steps only start background work, so they delay no other.
+	if f.assignment != undecided {
+		switch {
+		case f.abandonedStaging && !f.tried.has(stepDropStaging):
+			return stepDropStaging
+		case f.abandonedRecord && f.disk == ready && !f.tried.has(stepDropRecord):
+			return stepDropRecord
+		}
 	}
 
 	switch {
+	case f.state == open:
+		return whileOpen(f)
 	case f.assignment == unassigned:
 		return towardAbsence(f)
 	case f.assignment == inherited && f.state == closed:

@@ -103,6 +103,13 @@ func (s *Server) WatchRequests() {
 // RepeatOn implements relocate.Replica.
 func (s *Server) RepeatOn(duplicate *diskstore.Duplicate) { s.files.disk.RepeatOn(duplicate) }
 
+// RecordsChanges is diskstore.Disk.RecordsChanges for the replica's store.
+func (s *Server) RecordsChanges() bool { return s.files.disk.RecordsChanges() }
+
+// ForgetChanges is diskstore.Disk.ForgetChanges for the replica's store. It may be called after
+// Close.
+func (s *Server) ForgetChanges() error { return s.files.disk.ForgetChanges() }
+
 // UsedBytes implements relocate.Replica. It may be called after Close.
 func (s *Server) UsedBytes() uint64 {
 	used, _ := s.volume.Usage()

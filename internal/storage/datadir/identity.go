@@ -53,7 +53,7 @@ func foreign(format string, args ...any) error {
 }
 
 // Intent says which directories a Claim accepts besides the disk that the node has marked before.
-// None accepts the mark of another node or of another disk.
+// None accepts the mark of another disk, and only TakeOver that of another node.
 type Intent int
 
 const (
@@ -66,6 +66,9 @@ const (
 	Add
 	// Replace accepts an empty directory, and gives up the disk that has had the name.
 	Replace
+	// TakeOver is like Replace, but also accepts the disk of that name of another node of the same
+	// cluster. The caller must know that this node is gone.
+	TakeOver
 )
 
 // Claim describes the disk that a node expects in a directory.
@@ -121,6 +124,16 @@ func (d *Dir) Claim(claim Claim) (mark string, err error) {
 		return "", err
 	}
 
+	if mark == "" && claim.Intent == TakeOver {
+		if err := d.keepSurvivors(); err != nil {
+			return "", fmt.Errorf("take over the disk: %w", err)
+		}
+
+		// After a crash, the new mark must not look like that of a disk that was replaced.
+		if err := claim.Data.Unclaim(claim.Name); err != nil {
+			return "", err
+		}
+	}
 	if mark == "" {
 		mark = claim.prefix() + clock.ID()
 		if err := vfs.WriteFile(d.Files(), d.Join(DiskMark), []byte(mark+"\n")); err != nil {
@@ -164,6 +177,9 @@ func (d *Dir) identify(claim Claim) (keep, recorded string, err error) {
 		return mark, recorded, nil
 	}
 
+	if claim.Intent == TakeOver && claim.otherOwnerIn(mark) != "" {
+		return "", recorded, nil
+	}
 	if err := d.checkNotAnother(claim, mark); err != nil {
 		return "", "", err
 	}
@@ -178,6 +194,10 @@ func (d *Dir) identify(claim Claim) (keep, recorded string, err error) {
 func (d *Dir) checkNotAnother(claim Claim, mark string) error {
 	if mark == "" {
 		return nil
+	}
+	if claim.otherOwnerIn(mark) != "" {
+		return foreign("%s belongs to another node of this cluster: if that node has been replaced or removed, "+
+			"run `holdfast node disk replace %s` to use the copies on it", d.Path, claim.Name)
 	}
 	if _, err := d.nameIn(mark, claim.Owner); err != nil {
 		return err
@@ -199,7 +219,7 @@ func (d *Dir) checkNotAnother(claim Claim, mark string) error {
 // node's.
 func (d *Dir) checkNew(claim Claim, mark, recorded string) error {
 	declared := claim.Intent != Resume && d.has(NewDisk)
-	replaces := claim.Intent == Replace || declared
+	replaces := claim.Intent == Replace || claim.Intent == TakeOver || declared
 
 	switch {
 	case mark != "" && !strings.HasPrefix(mark, claim.prefix()):

@@ -64,7 +64,7 @@ func positionAt(id uint64, off int64) position {
 }
 
 func (p position) before(other position) bool {
-	return p.rank < other.rank || p.rank == other.rank && p.off < other.off
+	return p.rank < other.rank || (p.rank == other.rank && p.off < other.off)
 }
 
 // changes is the content of a change map.

@@ -464,7 +464,7 @@ func (d *Duplicate) start(key fileKey) int64 { return int64(key.chunk) << d.sour
 // copyPiece copies the data that follows the cursor, up to the next hole, and advances the cursor.
 func (d *Duplicate) copyPiece(original *os.File, cursor *chunkCursor, limit int64) (int64, error) {
 	from, err := original.Seek(cursor.off, unix.SEEK_DATA)
-	onlyHoleIsLeft := errors.Is(err, unix.ENXIO) || err == nil && from >= cursor.end
+	onlyHoleIsLeft := errors.Is(err, unix.ENXIO) || (err == nil && from >= cursor.end)
 	if onlyHoleIsLeft {
 		cursor.off = cursor.end
 		return 0, nil

@@ -118,8 +118,11 @@ func (d *Disk) SyncObjects(ctx context.Context) error {
 	return d.objects.SyncObjects(ctx)
 }
 
+// RecordsChanges reports whether the store records which regions change. It never waits.
+func (d *Disk) RecordsChanges() bool { return d.tracker.current.Load() != nil }
+
 // ForgetChanges stops recording which regions change, after which no Duplicate can continue an
-// earlier one. It does not touch the disk unless they are being recorded.
+// earlier one.
 func (d *Disk) ForgetChanges() error {
 	if current := d.tracker.current.Load(); current != nil {
 		return d.tracker.drop(current)
