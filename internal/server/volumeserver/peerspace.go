@@ -35,8 +35,8 @@ const (
 	spaceTimeout = 30 * time.Second
 	// reportTimeout is how long to wait for a member's first report.
 	reportTimeout = 2 * time.Second
-	// catchUpTimeout is how long a readmitted partial copy may take to catch up, and
-	// readmitInterval is how often it may try.
+	// catchUpTimeout is how long a readmitted partial copy may make no progress in catching up,
+	// and readmitInterval is how often it may try.
 	catchUpTimeout  = 5 * time.Minute
 	readmitInterval = 10 * time.Minute
 )
@@ -57,6 +57,10 @@ type partialCopy struct {
 	// From readmittedAt on, its lack of space is disregarded until it has applied catchUpTo.
 	readmittedAt time.Time
 	catchUpTo    uint64
+	// These are the highest values that it has reached since then, the last at advancedAt.
+	applied       uint64
+	snapshotBytes int64
+	advancedAt    time.Time
 }
 
 // mayRetry reports whether the volume has shrunk by as much as the copy lacks, and another attempt
@@ -72,7 +76,29 @@ func (p partialCopy) mayRetry(used uint64, reported *api.VolumeStatus) bool {
 // isCatchingUp reports whether the copy has yet to apply the entries for which it was readmitted,
 // and still has time for that. applied is its applied index.
 func (p partialCopy) isCatchingUp(applied uint64) bool {
-	return applied < p.catchUpTo && time.Since(p.readmittedAt) < catchUpTimeout
+	hasTime := time.Since(p.readmittedAt) < catchUpTimeout || time.Since(p.advancedAt) < catchUpTimeout
+	return applied < p.catchUpTo && hasTime
+}
+
+// followCatchUp records the progress of a member, if that is a partial copy which is catching up,
+// and reports whether it is one.
+func (c *fullNodes) followCatchUp(peer *core.PeerStatus) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	partial := c.partial[peer.ID.Node()]
+	if !partial.isCatchingUp(peer.Applied) {
+		return false
+	}
+
+	// Only new heights count, so a Raft snapshot that keeps failing cannot go on forever.
+	if peer.Applied > partial.applied || peer.SnapshotBytes > partial.snapshotBytes {
+		partial.applied = max(partial.applied, peer.Applied)
+		partial.snapshotBytes = max(partial.snapshotBytes, peer.SnapshotBytes)
+		partial.advancedAt = time.Now()
+		c.partial[peer.ID.Node()] = partial
+	}
+	return true
 }
 
 func (c *fullNodes) partialCopy(node uint64) partialCopy {
@@ -321,8 +347,7 @@ func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
 		return false
 	}
 
-	partial.readmittedAt = time.Now()
-	partial.catchUpTo = ps.volume.Applied()
+	partial = partialCopy{missing: partial.missing, readmittedAt: time.Now(), catchUpTo: ps.volume.Applied()}
 	ps.fullNodes.setPartialCopy(node, partial)
 	return true
 }
@@ -330,7 +355,7 @@ func (ps *peerSpace) readmit(node uint64, reported *api.VolumeStatus) bool {
 // isCatchingUp reports whether a member is a readmitted partial copy whose lack of space is
 // disregarded for now.
 func (ps *peerSpace) isCatchingUp(peer *core.PeerStatus) bool {
-	return ps.fullNodes.partialCopy(peer.ID.Node()).isCatchingUp(peer.Applied)
+	return ps.fullNodes.followCatchUp(peer)
 }
 
 // note records why a node has no space for its replica, or "" if it is not known to lack any. When

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/raft/core"
 )
 
 func TestPartialCopyMayRetry(t *testing.T) {
@@ -46,6 +47,34 @@ func TestPartialCopyHasLimitedTime(t *testing.T) {
 		time.Sleep(catchUpTimeout)
 		if partial.isCatchingUp(9) {
 			t.Error("the copy still counts as catching up after its time has run out")
+		}
+	})
+}
+
+// A large volume on a hard disk takes long to catch up, but is not stuck.
+func TestPartialCopyMayTakeLongWhileItAdvances(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		peer := &core.PeerStatus{ID: 1}
+		var space peerSpace
+		space.fullNodes.setPartialCopy(peer.ID.Node(), partialCopy{readmittedAt: time.Now(), catchUpTo: 10})
+
+		for _, step := range []struct {
+			what    string
+			advance func()
+			want    bool
+		}{
+			{"receives metadata", func() { peer.SnapshotBytes = 100 }, true},
+			{"receives more", func() { peer.SnapshotBytes = 200 }, true},
+			{"applies an entry", func() { peer.SnapshotBytes, peer.Applied = 0, 1 }, true},
+			{"receives the same again", func() { peer.SnapshotBytes = 100 }, true},
+			{"gets no further", func() { peer.SnapshotBytes = 200 }, false},
+			{"advances too late", func() { peer.Applied = 2 }, false},
+		} {
+			time.Sleep(catchUpTimeout - time.Second)
+			step.advance()
+			if got := space.isCatchingUp(peer); got != step.want {
+				t.Errorf("the copy %s: got catching up = %t, want %t", step.what, got, step.want)
+			}
 		}
 	})
 }
