@@ -80,6 +80,9 @@ For an SSD that held only fast parts, NAME is its directory.
 The command is refused unless other nodes serve all volumes that were on the disk, and they fit
 on the new one. It never takes over a disk that has other files.
 
+On a node that has replaced another, the command also takes over that node's disk of the same name.
+The new copies then start from the data on it, which is verified first.
+
 Exit code: 0 if the node uses the new disk, 3 if it does but there is a warning, 2 if the command
 line is wrong, 1 otherwise.`,
 		Example: "  holdfast node disk replace big",
