@@ -38,7 +38,8 @@ func TestRecheck(t *testing.T) {
 	survivor.flipBlock(home, 7)
 
 	// The checksums of these blocks stay the same, as they would for pages that end in their own.
-	leader.ok(leader.write(home, 3*content.BlockBytes, data[3*content.BlockBytes:5*content.BlockBytes], false /* bulk */))
+	same := data[3*content.BlockBytes : 5*content.BlockBytes]
+	leader.ok(leader.write(home, 3*content.BlockBytes, same, false /* bulk */))
 	leader.remove("removed")
 
 	for range 2 {

@@ -99,7 +99,7 @@ func TestMoveResumesAfterCrash(t *testing.T) {
 		}
 		// The bundle of the first blocks is partly kept too, but has been written to.
 		if want := int64(2 * interruptedFileBytes); keptBytes < want {
-			t.Errorf("got %d bytes in objects that only the first attempt has written, want at least %d", keptBytes, want)
+			t.Errorf("got %d bytes in objects from the first attempt, want at least %d", keptBytes, want)
 		}
 		for name, content := range files {
 			c.MustRead(mounted, name, content)

@@ -159,7 +159,9 @@ func createChangeMap(path string) (*changeMap, error) {
 	if err := removeChangeMap(path); err != nil {
 		return nil, err
 	}
-	file, err := vfs.Await(func() (*os.File, error) { return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600) })
+	file, err := vfs.Await(func() (*os.File, error) {
+		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"holdfast/test/seed"
@@ -55,7 +56,7 @@ func checkSameObjects(t *testing.T, original, copied string) {
 			check(t, errors.Join(wantErr, gotErr))
 
 			common := min(len(got), len(want))
-			rest := append(got[common:], want[common:]...)
+			rest := slices.Concat(got[common:], want[common:])
 			if !bytes.Equal(got[:common], want[:common]) || bytes.Count(rest, []byte{0}) != len(rest) {
 				t.Fatalf("%s differs from its original", name)
 			}
