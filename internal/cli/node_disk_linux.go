@@ -53,7 +53,9 @@ func newDiskAdd(host *machine) *cobra.Command {
 A new disk must be empty. If it has other files, name an empty directory on it.
 
 Without DIR, the node uses the directory that the disk has had. Do that after you have repaired a
-disk that had failed. Its copies then catch up. A disk that was only not mounted needs no command.
+disk that had failed. Its copies then catch up. After an I/O error, unmount the disk and mount it
+again first; if one of its volumes has "durability: memory", restart the machine instead.
+A disk that was only not mounted needs no command.
 
 Exit code: 0 if the node uses the disk, 3 if it does but there is a warning, 2 if the command line
 is wrong, 1 otherwise.`,

@@ -14,7 +14,9 @@ import (
 
 	sdunit "github.com/coreos/go-systemd/v22/unit"
 
+	"holdfast/internal/base/shell"
 	"holdfast/internal/base/systemd"
+	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -39,6 +41,11 @@ func giveToService(dir string, uid, gid int) error {
 	}
 	if owner, _, _ := ownerOf(info); owner == uid || uid == 0 {
 		return nil
+	}
+
+	if fileExists(filepath.Join(dir, datadir.DiskMark)) {
+		return fmt.Errorf("%s is a node's disk, but does not belong to this node's user: run `chown -R %d:%d %s`",
+			dir, uid, gid, shell.Quote(dir))
 	}
 
 	names, err := opened.Readdirnames(2)

@@ -243,17 +243,20 @@ func diskHangs(status *view, found func(finding)) {
 
 // hangingDisks finds the alerts for diskHangs, without regard to the nodes' roles.
 var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) finding {
-	device := "the disk"
+	device, detail := "the disk", ""
 	if fault.Setting != "" {
-		device = describeDisk(fault.Setting)
+		device, detail = describeDisk(fault.Setting), withoutHungDisk
 	}
 
 	return finding{
+		Detail: detail,
 		Text: device + " of node " + fault.Node + " is not responding (a write was issued " +
 			formatDuration(fault.For) + " ago)",
 		Remedy: checkDisk("Check the disk and the kernel log (`dmesg`) on that node", fault.Node),
 	}
 })
+
+const withoutHungDisk = "If the disk is dead, restart the machine without it, and then replace it"
 
 // describeDisk names a disk. A directory that holds only fast parts has no name but its path.
 func describeDisk(name string) string {
@@ -285,12 +288,20 @@ var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) findi
 	case api.DiskForeign:
 		problem = "has something else in its place"
 		alert.Remedy = checkDisk("Check what is mounted there (`findmnt`), and mount the right disk", fault.Node)
+		alert.Detail = fault.Detail
 	case api.DiskHung:
 		problem = "is not responding"
 		alert.Remedy = checkDisk("Check the disk and the kernel log (`dmesg`) on that node", fault.Node)
+		alert.Detail = fault.Detail + ". " + withoutHungDisk
 	default:
 		problem = "has failed or is missing"
-		alert.Remedy = join(checkDisk("Mount or repair the disk", fault.Node), run(", and run ", addAgain), prose(" there"))
+		alert.Remedy = join(
+			checkDisk("Mount or repair the disk", fault.Node),
+			run(", and run ", addAgain),
+			prose(" there"),
+		)
+		alert.Detail += ". After an I/O error, unmount the disk before you add it again. " +
+			"If one of its volumes has `durability: memory`, restart the machine instead"
 	}
 
 	alert.Text = describeDisk(fault.Setting) + " of node " + fault.Node + " " + problem +

@@ -44,7 +44,7 @@ const hangTimeout = 5 * time.Second
 //	working   yes
 //	full      yes      next to nothing is free                space is freed
 //	hung      either   a probe has taken hangTimeout          the probe returns
-//	failed    no       the disk has lost a write              an administrator adds it again
+//	failed    no       the disk has lost a write              it is added again, or a restart
 //	failed    no       it cannot be opened                    it can
 //
 // A disk that has lost a write stays out of use, because a later sync may succeed although the data

@@ -123,7 +123,7 @@ func isLocked(dir string) bool {
 }
 
 func TestLateDiskIsUsed(t *testing.T) {
-	run(t, func(t *testing.T, m *machine) {
+	run(t, func(_ *testing.T, m *machine) {
 		m.restart(m.unmount)
 		m.expect(api.DiskAbsent, "not mounted")
 
@@ -135,7 +135,7 @@ func TestLateDiskIsUsed(t *testing.T) {
 
 // An administrator unmounts another node's disk to format it.
 func TestBareMountPointIsNotMarked(t *testing.T) {
-	run(t, func(t *testing.T, m *machine) {
+	run(t, func(_ *testing.T, m *machine) {
 		m.restart(func() {
 			m.must(m.set.Data().Dir.Unclaim("big"))
 			m.must(os.WriteFile(filepath.Join(m.big, datadir.DiskMark), []byte("c/2 big x"), 0o600))
@@ -165,7 +165,7 @@ func TestRetiredPathLeavesForeignDiskAlone(t *testing.T) {
 
 // A mount point that is created while the node runs is about to get its disk.
 func TestLateMountPointIsNotMarked(t *testing.T) {
-	run(t, func(t *testing.T, m *machine) {
+	run(t, func(_ *testing.T, m *machine) {
 		m.restart(func() { m.must(os.RemoveAll(m.big), m.set.Data().Dir.Unclaim("big")) })
 		m.expect(api.DiskAbsent, "create the directory")
 

@@ -190,10 +190,14 @@ func (a *Admin) checkContents(ctx context.Context, change peerapi.DiskChange) er
 		return contentsError{refusal: conflict("%s", describeUnusable(change.Dir, err)), cause: err}
 	}
 
-	if change.Action == api.DiskReplace {
-		return a.checkFits(ctx, change, candidate)
+	if change.Action != api.DiskReplace {
+		return nil
 	}
-	return nil
+	if isOldDisk := candidate.Check(ctx, datadir.Resume) == nil; isOldDisk && disks.Named(change.Name) != nil {
+		return conflict("%s has the old disk, not a new one: mount an empty disk there or, if the old one is intact, "+
+			"run `holdfast node disk add %s`", change.Dir, change.Name)
+	}
+	return a.checkFits(ctx, change, candidate)
 }
 
 // contentsError is a refusal that keeps its cause for isUnprepared.

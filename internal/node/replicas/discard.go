@@ -16,14 +16,11 @@ import (
 	"holdfast/internal/storage/ledger"
 )
 
-// mayDelete answers whether the files of this replica, which is unassigned, may be deleted.
-// Otherwise they are set aside.
+// mayDelete answers whether the cluster has asked to keep the files of this replica, which is
+// unassigned. It does not look for other replicas: the cluster takes a replica from a node only
+// once the volume's leader has verified those that stay, or an administrator has given it up.
 func (r *replica) mayDelete() redundancy.Deletion {
-	deletion := redundancy.MayDelete(r.seen.state, r.id, r.manager.self())
-	if r.wasEmpty && !deletion.MayBeLast {
-		deletion.Yes = true // an empty or incomplete copy is not worth keeping
-	}
-	return deletion
+	return redundancy.MayDelete(r.seen.state, r.id, r.manager.self())
 }
 
 // discard implements stepDiscard, and reports whether the replica is gone.
@@ -33,7 +30,12 @@ func (r *replica) discard() bool {
 		return false // it has just been removed
 	}
 
-	err = r.manager.dispose(home, r.id, r.mayDelete())
+	deletion := r.mayDelete()
+	if r.wasEmpty && !deletion.MayBeLast {
+		deletion.Yes = true // nothing could be read from it
+	}
+
+	err = r.manager.dispose(home, r.id, deletion)
 	if err != nil && r.discardErr == nil {
 		r.log.Error("failed to discard a replica; retrying", "err", err)
 	}

@@ -185,7 +185,7 @@ func (r *replica) checkSpaceToOpen(segmentBytes int64) error {
 
 // errMountFormerFast is wrapped by the error of a replica whose fast part is neither configured nor
 // mounted any longer.
-var errMountFormerFast = errors.New("mount that disk until they have moved")
+var errMountFormerFast = errors.New("mount that disk until they have moved, unless it is lost")
 
 // prepareFastPart adds the disk with the fast part of the replica in dir to its place, if it has
 // one. A new replica gets a fast part if it can, and otherwise moves later.
@@ -201,8 +201,8 @@ func (r *replica) prepareFastPart(dir string) error {
 	fast := r.manager.cfg.Disks.Holding(fastpart.DiskOf(part))
 	r.place.fast = fast
 
-	// No mark tells whether a retired disk is mounted, so its absence must not count as damage,
-	// which would have the replica rebuilt.
+	// No mark tells whether a retired disk is mounted, so its absence must not count as corruption,
+	// which would have the replica rebuilt without an administrator.
 	if fast.IsRetired() && !fast.Health().LostWrite && r.manager.lacksFastPart(dir) {
 		return fmt.Errorf("its log and metadata are still in %s: %w", fast.Dir.Path, errMountFormerFast)
 	}
@@ -281,7 +281,7 @@ func (m *Manager) lacksFastPart(dir string) bool {
 // close implements stepClose.
 func (r *replica) close() {
 	if server := r.server(); server != nil && !r.outOfSpace {
-		r.wasEmpty = server.Volume().Applied() == 0 || server.Completeness().Problem != ""
+		r.wasEmpty = server.Volume().Applied() == 0 || !server.Volume().Valid()
 	}
 
 	if err := r.closeMember(); err != nil {

@@ -51,7 +51,7 @@ type replica struct {
 	stoppedWithDisk bool
 	// outOfSpace is set from a request to give up a partial copy until the replica closes.
 	outOfSpace bool
-	// wasEmpty means that the replica had no complete data when it was closed to be discarded.
+	// wasEmpty means that the replica had no data, or only part of a full copy, when it was closed.
 	wasEmpty bool
 	// discardErr is why the last attempt to discard the replica has failed.
 	discardErr error
@@ -214,9 +214,7 @@ func (r *replica) observe() facts {
 		f.hasLeftover = true
 		f.leftover = r.accessTo(*entry.Leftover)
 	}
-	if f.assignment == unassigned && f.leftover == ready && r.leftoverIsStuck.Load() {
-		f.leftover = unavailable // it must not keep the replica from being rebuilt
-	}
+	f.leftoverIsStuck = r.leftoverIsStuck.Load()
 	r.assignment = f.assignment
 
 	r.observeMember(&f)

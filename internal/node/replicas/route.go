@@ -144,11 +144,11 @@ func (r *replica) fastTarget(home, current *disk.Disk) (target *disk.Disk, refus
 // other one as the leftover, which stepDropLeftover deletes.
 type diskRoute struct{ home, target *disk.Disk }
 
-func (d diskRoute) disks() (home, target *disk.Disk)   { return d.home, d.target }
-func (diskRoute) subject() string                      { return "a copy" }
-func (diskRoute) delay(*move) time.Duration            { return 0 } // the nodes take turns instead
-func (diskRoute) reserve(m *move, total uint64) uint64 { return uint64(m.vol.Spec.Reserve) }
-func (d diskRoute) pacedBy(*move) *capacity.Disk       { return &d.home.Space }
+func (d diskRoute) disks() (home, target *disk.Disk) { return d.home, d.target }
+func (diskRoute) subject() string                    { return "a copy" }
+func (diskRoute) delay(*move) time.Duration          { return 0 } // the nodes take turns instead
+func (diskRoute) reserve(m *move, _ uint64) uint64   { return uint64(m.vol.Spec.Reserve) }
+func (d diskRoute) pacedBy(*move) *capacity.Disk     { return &d.home.Space }
 
 // awaited makes the nodes move one at a time, which leaves a majority of the disks free for the
 // clients.

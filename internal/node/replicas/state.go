@@ -37,21 +37,28 @@ package replicas
 //
 // # When files are deleted
 //
-// Only two steps delete a replica's directory, and both move it to the trash first:
+// Deleting is final: what goes to the trash is removed at once. Only the first two cases below
+// concern a complete replica.
 //
-//   - discard disposes of a replica that the cluster has taken from this node. The cluster state
-//     that says so must be on disk, or the node could restart as a member without its files. The
-//     directory is kept instead if the cluster may have been wrong (see mayDelete), and handed
-//     back if `volume release` has marked it.
-//   - dropLeftover deletes the second directory that a move leaves, on the disk that the ledger
-//     names for that. The replica must have opened with its data on the other disk, or be about to
-//     be discarded. In the second case, the directory is kept if the replica is.
+//  1. The step discard disposes of a replica that the cluster has taken from this node, and of its
+//     fast part. The cluster state that says so must be on disk, or the node could restart as a
+//     member without its files. That other replicas exist is the cluster's concern (package
+//     redundancy). The directory is not deleted, but handed back if `volume release` has marked it,
+//     and moved to datadir.Kept if redundancy.MayDelete says no. A replica without usable data is
+//     deleted nevertheless, unless its volume was abandoned.
+//  2. A move leaves a second directory, the leftover, on the disk that the ledger names for that.
+//     The step dropLeftover deletes it once the replica is open with its data on the other disk.
+//     It also does so before discard, where it keeps the leftover if redundancy.MayDelete says no.
+//     A move back to that disk deletes the leftover when it has a newer copy there (announce).
+//  3. A move deletes its own staging directory, and the log and metadata that it has replaced.
+//  4. A replica that receives a full copy deletes the data that this supersedes, and the incomplete
+//     copy if it runs out of space (volumeserver.DiscardPartial).
+//  5. When a disk comes into use, its supervisor deletes unfinished restores. If the disk is full,
+//     it also deletes staging directories and incomplete copies (package disk).
 //
-// Otherwise, a move deletes only what it has copied itself, and the log and metadata that it has
-// replaced. A directory that the ledger does not name is never deleted. Below this package, a
-// replica that is receiving a full copy discards the data that this replaces, and an incomplete
-// copy when it runs out of space (volumeserver.DiscardPartial). The files that an absent replica
-// has taken over from a former node when it opened (reuseSurvivor) count as its own.
+// No other directory that the ledger does not name is ever deleted, and nothing in datadir.Kept. A
+// former node's files become the replica's own when it starts from them (reuseSurvivor). Volumes on
+// a failover group's storage are not replicas in this sense; see package groupvolumes.
 type state int
 
 const (
@@ -141,6 +148,8 @@ type facts struct {
 	// hasLeftover means that the ledger names a second directory. leftover concerns its disk.
 	hasLeftover bool
 	leftover    access
+	// leftoverIsStuck means that the last attempt to dispose of it has failed.
+	leftoverIsStuck bool
 	// working means that the replica has background work on any disk.
 	working bool
 
@@ -299,7 +308,7 @@ func towardAbsence(f facts) step {
 		return stepEnd
 	case f.state == absent, !f.saved:
 		return stepIdle
-	case mayDropLeftover(f):
+	case mayDropLeftover(f) && !f.leftoverIsStuck: // a rebuild must not wait for it forever
 		return stepDropLeftover
 	case f.hasLeftover && f.leftover == occupied:
 		return stepIdle // only the ledger knows of that directory, so the entry must outlast it

@@ -18,6 +18,7 @@ func allFacts() iter.Seq[facts] {
 		{int(moveOutdated) + 1, func(f *facts, v int) { f.move = moveProgress(v) }},
 		{int(fatal) + 1, func(f *facts, v int) { f.failure = failure(v) }},
 		{2, func(f *facts, v int) { f.target = []access{ready, occupied}[v] }},
+		{2, func(f *facts, v int) { f.leftoverIsStuck = v == 1 }},
 		{2, func(f *facts, v int) { f.saved = v == 1 }},
 		{2, func(f *facts, v int) { f.awaitsFormer = v == 1 }},
 		{2, func(f *facts, v int) { f.working = v == 1 }},
@@ -50,7 +51,9 @@ func allFacts() iter.Seq[facts] {
 func TestPreconditions(t *testing.T) {
 	noFileIsOpen := func(f facts) bool { return f.state == closed || f.state == yielded }
 	mayGo := func(f facts) bool { return noFileIsOpen(f) && f.assignment == unassigned && f.saved }
-	leftoverIsSettled := func(f facts) bool { return !f.hasLeftover || f.leftover == unavailable }
+	leftoverIsSettled := func(f facts) bool {
+		return !f.hasLeftover || f.leftover == unavailable || (f.leftoverIsStuck && f.leftover != occupied)
+	}
 
 	preconditions := map[step]func(facts) bool{
 		stepDiscard: func(f facts) bool { return mayGo(f) && f.disk == ready && leftoverIsSettled(f) },
@@ -63,10 +66,12 @@ func TestPreconditions(t *testing.T) {
 			held := f.awaitsFormer || f.paused || f.holdsStill || f.move == movePrepared
 			return (f.state == closed || f.state == absent) && f.assignment == assigned && f.disk == ready && !held
 		},
-		stepYield:      func(f facts) bool { return f.state == closed && f.assignment == inherited },
-		stepStartMove:  func(f facts) bool { return f.disk == ready && f.target == ready },
-		stepCommitMove: func(f facts) bool { return f.move == movePrepared && f.state != stopping && f.state != halted },
-		stepEnd:        func(f facts) bool { return f.state == absent && f.assignment == unassigned && !f.working },
+		stepYield:     func(f facts) bool { return f.state == closed && f.assignment == inherited },
+		stepStartMove: func(f facts) bool { return f.disk == ready && f.target == ready },
+		stepCommitMove: func(f facts) bool {
+			return f.move == movePrepared && f.state != stopping && f.state != halted
+		},
+		stepEnd: func(f facts) bool { return f.state == absent && f.assignment == unassigned && !f.working },
 	}
 
 	taken := map[step]bool{}

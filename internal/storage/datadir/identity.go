@@ -197,7 +197,7 @@ func (d *Dir) checkNotAnother(claim Claim, mark string) error {
 	}
 	if claim.otherOwnerIn(mark) != "" {
 		return foreign("%s belongs to another node of this cluster: if that node has been replaced or removed, "+
-			"run `holdfast node disk replace %s` to use the copies on it", d.Path, claim.Name)
+			"run `holdfast node disk replace %s %[1]s` to use the copies on it", d.Path, claim.Name)
 	}
 	if _, err := d.nameIn(mark, claim.Owner); err != nil {
 		return err

@@ -3,9 +3,8 @@ package transitions
 import (
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -60,7 +59,7 @@ var interruptions = []interruption{
 			s.expectSettingsFollowed()
 			if drive := s.node.Drives.At(change.Path); drive != nil {
 				s.AwaitStatus(s.node, func(status *api.Status) bool {
-					return slices.ContainsFunc(status.Alerts, func(a api.Alert) bool { return strings.HasPrefix(a.Code, "disk-") })
+					return slices.ContainsFunc(status.Alerts, isAboutDisk)
 				})
 				drive.Release()
 			}
@@ -72,6 +71,10 @@ var interruptions = []interruption{
 
 // hangTime is longer than the node waits for any disk.
 const hangTime = 16 * time.Second
+
+func isAboutDisk(alert api.Alert) bool {
+	return alert.Code == "disk-hangs" || alert.Code == "disk-failed"
+}
 
 func awaitKill(_ *site, change nodetest.Change) error {
 	<-change.Killed
