@@ -164,3 +164,7 @@ const SeveralKeyOffers = release12
 // LockedBackupKeys keeps remote callers from destroying the stored key of backups that may be
 // locked.
 const LockedBackupKeys = release12
+
+// ResumedMoves lets a replica record its changes for a move to another disk. Earlier releases would
+// not keep that record up to date.
+const ResumedMoves = release12

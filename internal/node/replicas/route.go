@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/disk"
@@ -181,6 +182,7 @@ func (d diskRoute) newFiles(m *move) (movingFiles, error) {
 
 	files := relocate.New(dir, m.server, d.target.Dir)
 	files.ClientsWait = len(m.server.Raft().Status().Voters) <= 2
+	files.StartsOver = m.manager.cfg.Cluster.State().Version < clusterversion.ResumedMoves
 	return files, nil
 }
 

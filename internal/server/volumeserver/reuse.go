@@ -27,6 +27,13 @@ func Reuse(ctx context.Context, stored *StoredReplica, owner durable.Files) (err
 		return err
 	}
 
+	// These files come from a machine that has died, and must not take this one with them.
+	defer func() {
+		if p := recover(); p != nil {
+			err = panicked(p)
+		}
+	}()
+
 	var files ReplicaFiles
 	defer func() { err = errors.Join(err, files.close(ctx, false /* checkpoint */)) }()
 	options := fileOptions{

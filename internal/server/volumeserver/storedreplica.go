@@ -83,6 +83,11 @@ func (c *StoredReplica) Read(
 		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
 	}
 
+	// A failed Reuse may have left intact blocks marked as missing.
+	if err := private.files.Volume.Blocks.Recheck(reading, func(uint64) {}); err != nil {
+		return fmt.Errorf("read the copy in %s: %w", c.Dir, err)
+	}
+
 	until := CompleteUntil(private.files.Log, private.files.Volume)
 	if c.Fold {
 		if err := private.fold(reading); err != nil {

@@ -46,6 +46,8 @@ type Replica interface {
 type Copy struct {
 	// ClientsWait means that clients wait for the closed replica, so Commit gives up sooner.
 	ClientsWait bool
+	// StartsOver is diskstore.Duplicate.StartsOver.
+	StartsOver bool
 
 	lastStep staging.LastStep
 	named    bool // the last step has given the copy the original's name
@@ -126,6 +128,7 @@ func (c *Copy) copyObjects(pace staging.Pacer) (err error) {
 	if err != nil {
 		return err
 	}
+	c.objects.StartsOver = c.StartsOver
 	if c.replica != nil {
 		c.replica.RepeatOn(c.objects)
 	}

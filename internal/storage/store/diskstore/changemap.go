@@ -24,10 +24,11 @@ import (
 //
 // The store has one map, and its duplicate another with the same ID. Bits are only ever set, so a
 // write that a crash has torn loses none that was durable. Regions share bits, which bounds the
-// size, and at worst has a region copied again needlessly.
+// size, and at worst has a region copied again needlessly. The file has the bitmap inverted, so
+// that a part which a repair of the file system has zeroed counts as changed.
 //
-// Both files are in the trash. A release that does not know them, and so would change objects
-// without setting bits, thus deletes them.
+// A release that does not know the maps would change objects without setting bits, so none may be
+// kept while one can still run (Duplicate.StartsOver). Both files are in the trash.
 const (
 	changesFile  = "changes"  // the map of a store
 	progressFile = "progress" // the map of a duplicate
@@ -89,7 +90,16 @@ func readChanges(path string) (changes, error) {
 
 	number := func(i int) uint64 { return binary.BigEndian.Uint64(data[8*i:]) }
 	copied := position{rank: number(1), off: int64(number(2))}
-	return changes{id: number(0), copied: copied, bitmap: data[mapHeaderBytes:]}, nil
+	return changes{id: number(0), copied: copied, bitmap: inverted(data[mapHeaderBytes:])}, nil
+}
+
+// inverted converts a bitmap, or a part of it, to or from its form in the file.
+func inverted(bitmap []byte) []byte {
+	result := make([]byte, len(bitmap))
+	for i, set := range bitmap {
+		result[i] = ^set
+	}
+	return result
 }
 
 func (c *changes) header() []byte {
@@ -149,8 +159,10 @@ func openChangeMap(path string) (*changeMap, error) {
 		return nil, err
 	}
 
-	// A killed process may have left bits in the page cache.
-	return &changeMap{file: file, changes: content, unsynced: true}, nil
+	// Bits may be only in the page cache. After a failed sync, even the next one would skip them.
+	opened := &changeMap{file: file, changes: content}
+	opened.writeAllLocked()
+	return opened, nil
 }
 
 // createChangeMap durably replaces the map at path by an empty one with a new ID. The whole file is
@@ -178,14 +190,15 @@ func createChangeMap(path string) (*changeMap, error) {
 
 // removeChangeMap durably removes the map at path, if there is one.
 func removeChangeMap(path string) error {
-	err := os.Remove(path)
-	if isNotExist(err) {
-		return nil
-	}
-	if err != nil {
+	if err := os.Remove(path); err != nil && !isNotExist(err) {
 		return err
 	}
-	return syncDir(filepath.Dir(path))
+
+	// An earlier call may have removed the file, and failed here.
+	if err := syncDir(filepath.Dir(path)); err != nil && !isNotExist(err) {
+		return err
+	}
+	return nil
 }
 
 func (m *changeMap) writeLocked(data []byte, off int) {
@@ -198,7 +211,7 @@ func (m *changeMap) writeLocked(data []byte, off int) {
 	}
 }
 
-func (m *changeMap) writeAllLocked() { m.writeLocked(slices.Concat(m.header(), m.bitmap), 0) }
+func (m *changeMap) writeAllLocked() { m.writeLocked(slices.Concat(m.header(), inverted(m.bitmap)), 0) }
 
 // mark sets the bits of a span. They are durable after the next sync.
 func (m *changeMap) mark(span objectSpan) error {
@@ -219,7 +232,7 @@ func (m *changeMap) mark(span objectSpan) error {
 func (m *changeMap) setLocked(id, region uint64) {
 	if index, mask := bitOf(id, region); m.bitmap[index]&mask == 0 {
 		m.bitmap[index] |= mask
-		m.writeLocked(m.bitmap[index:index+1], mapHeaderBytes+index)
+		m.writeLocked(inverted(m.bitmap[index:index+1]), mapHeaderBytes+index)
 	}
 }
 

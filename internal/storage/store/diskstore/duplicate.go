@@ -34,6 +34,10 @@ import (
 // a disk that hangs: after duplicateTimeout, or after StallTimeout while the queue is full. Another
 // Duplicate in the same directory then continues the work (resume.go).
 type Duplicate struct {
+	// StartsOver keeps the store from recording its changes, so that no later Duplicate can continue
+	// this one. It must be set before RepeatOn.
+	StartsOver bool
+
 	// source supplies the paths of the originals. It has no open files.
 	source   *objects
 	target   *objects
@@ -126,9 +130,16 @@ func NewDuplicate(sourceDir, targetDir string) (*Duplicate, error) {
 // earlier duplicate fails. From now on until ForgetChanges, the store also records which regions
 // change, even after it has been opened again.
 func (d *Disk) RepeatOn(duplicate *Duplicate) {
-	if err := d.tracker.start(duplicate.progress.id); err != nil {
+	var err error
+	if duplicate.StartsOver {
+		err = d.ForgetChanges()
+	} else {
+		err = d.tracker.start(duplicate.progress.id)
+	}
+	if err != nil {
 		duplicate.fail(err)
 	}
+
 	if earlier := d.duplicate.Swap(duplicate); earlier != nil {
 		earlier.fail(errors.New("store: another duplicate has taken the place of this one"))
 	}

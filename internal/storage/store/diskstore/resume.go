@@ -5,15 +5,19 @@ import (
 	"os"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
+
 	"holdfast/internal/storage/store"
 )
 
 // A Duplicate continues from what an earlier one has left in its directory. It keeps a region only
-// if both of these hold, and otherwise clears it and copies it again:
+// if all of these hold, and otherwise clears it and copies it again:
 //
 //   - An earlier pass has come past the region, and has then synced the target.
 //   - The region has no bit in either change map, and the maps have the same ID. So it has been the
 //     same on the store since before the first pass, whether or not changes were being repeated.
+//   - The copy has no hole in the region where the original has data, as it would if a check of the
+//     target's file system had shortened or removed the file.
 //
 // The duplicate's map gets the bits of the store's when a pass begins, and that of each change that
 // is repeated. It thus knows of the changes that a store has lost, if that was rolled back.
@@ -87,7 +91,9 @@ func (d *Duplicate) removeCopy(id uint64) error {
 // duplicate unless some of it can be kept. The object must be locked.
 func (d *Duplicate) planObject(id uint64) ([]chunkCursor, error) {
 	if size, ok := d.reusableSize(id); ok {
-		return d.outdatedParts(id, size), nil
+		if lost, err := d.lostRegions(id, size); err == nil {
+			return d.outdatedParts(id, size, lost), nil
+		}
 	}
 	if err := d.removeCopy(id); err != nil {
 		return nil, err
@@ -128,11 +134,51 @@ func (o *objects) sizeOfOnlyFile(id uint64) (size int64, ok bool) {
 	return info.Size(), true
 }
 
+// lostRegions returns the regions in which an object with one host file has data, and its copy has
+// a hole or has ended.
+func (d *Duplicate) lostRegions(id uint64, size int64) (map[int64]bool, error) {
+	original, err := os.Open(d.source.base(id))
+	if err != nil {
+		return nil, err
+	}
+	defer original.Close()
+	copied, err := os.Open(d.target.base(id))
+	if err != nil {
+		return nil, err
+	}
+	defer copied.Close()
+
+	lost := map[int64]bool{}
+	for off := int64(0); off < size; {
+		data, err := original.Seek(off, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) {
+			break // only a hole is left
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		hole, err := copied.Seek(data, unix.SEEK_HOLE)
+		if err != nil && !errors.Is(err, unix.ENXIO) {
+			return nil, err
+		}
+		if err == nil && hole > data {
+			off = hole
+			continue
+		}
+
+		region := data / mapRegionBytes
+		lost[region] = true
+		off = (region + 1) * mapRegionBytes
+	}
+	return lost, nil
+}
+
 // outdatedParts returns the parts of an object with one host file that its copy lacks.
-func (d *Duplicate) outdatedParts(id uint64, size int64) (parts []chunkCursor) {
+func (d *Duplicate) outdatedParts(id uint64, size int64, lost map[int64]bool) (parts []chunkCursor) {
 	key := fileKey{id: id}
 	for off := int64(0); off < size; off += mapRegionBytes {
-		if d.earlier.isCurrent(id, off) {
+		if d.earlier.isCurrent(id, off) && !lost[off/mapRegionBytes] {
 			continue
 		}
 

@@ -185,6 +185,24 @@ func TestResumedDuplicateCopiesOnlyTheRest(t *testing.T) {
 			attempt(t, d, dir, func(*Duplicate) error { return d.WriteObject(1, 0, []byte("lost")) })
 			return reopen(t, d, func() { copyTree(t, snapshot, d.dir) })
 		}, mapRegionBytes},
+		{"the target loses a region of a file that grows", func(t *testing.T, d *Disk, dir string) *Disk {
+			path, _ := ObjectFile(dir, 1)
+			check(t, os.Truncate(path, size-mapRegionBytes))
+			check(t, d.WriteObject(1, size, []byte("new")))
+			return d
+		}, mapRegionBytes + 3},
+		{"the target loses a file, and a change brings back its size", func(t *testing.T, d *Disk, dir string) *Disk {
+			path, _ := ObjectFile(dir, 1)
+			check(t, errors.Join(os.Truncate(path, 0), os.Truncate(path, size)))
+			return d
+		}, size},
+		{"a repair of the file system zeroes the bitmap", func(t *testing.T, d *Disk, _ string) *Disk {
+			check(t, d.WriteObject(1, 0, []byte("new")))
+			return reopen(t, d, func() {
+				path := changesPath(d.dir)
+				check(t, errors.Join(os.Truncate(path, mapHeaderBytes), os.Truncate(path, mapHeaderBytes+bitmapBytes)))
+			})
+		}, 2 * size},
 		{"the target loses the end of a file", func(t *testing.T, d *Disk, dir string) *Disk {
 			path, _ := ObjectFile(dir, 1)
 			check(t, os.Truncate(path, mapRegionBytes))
