@@ -44,6 +44,29 @@ var bugs = map[string][]edit{
 			replacement: "case vfs.Awaiting(), BUG:",
 		},
 	},
+	"one loop for all disks": {
+		{
+			file: "internal/node/reconcile.go",
+			text: "n.replicas.Assign(state, index)",
+			replacement: "if BUG { for _, one := range n.disks.All() { _ = one.Verify() } }\n" +
+				"n.replicas.Assign(state, index)",
+		},
+	},
+	"absence is a failure": {
+		{
+			file:        "internal/node/disk/supervisor.go",
+			text:        "previous := d.why",
+			replacement: "previous := d.why; if BUG { d.lostWrite = true }",
+		},
+	},
+	"replace takes any disk": {
+		{
+			file: "internal/storage/datadir/identity.go",
+			text: `if claim.Intent == TakeOver && claim.otherOwnerIn(mark) != "" {`,
+			replacement: `if claim.Intent == TakeOver && claim.otherOwnerIn(mark) != "" ||
+				claim.Intent == Replace && BUG {`,
+		},
+	},
 	"no relay": {
 		returning("internal/node/clustergroup/relay.go", "chooseRelayed(raft *core.Status) {", ""),
 	},

@@ -1,6 +1,7 @@
 package life
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -150,8 +151,10 @@ func swapDrives(t *turn) {
 	m := t.someDataNode()
 	bays := slices.Clone(t.bays[m.Node])
 	t.rng.Shuffle(len(bays), func(i, j int) { bays[i], bays[j] = bays[j], bays[i] })
-	first, second := bays[0], bays[1]
+	t.swapAndChange(m, bays[0], bays[1], pick(t.rng, []api.DiskAction{api.DiskAdd, api.DiskReplace}))
+}
 
+func (t *turn) swapAndChange(m *machine, first, second *bay, action api.DiskAction) {
 	t.say("# node %s reboots, and %s and %s change places", m.Name, first.mountPoint, second.mountPoint)
 	t.powerOff(m)
 	t.site.Must(first.drive.Unmount(), second.drive.Unmount())
@@ -159,9 +162,11 @@ func swapDrives(t *turn) {
 	t.start(m)
 	t.sleep(5 * time.Second)
 
-	action := pick(t.rng, []api.DiskAction{api.DiskAdd, api.DiskReplace})
+	mark := filepath.Join(first.mountPoint, datadir.DiskMark)
+	before, _ := os.ReadFile(mark) // a new node may not have marked it yet
 	result := t.changeDiskOf(m, first, action, true /* force */)
-	if result.ok {
+	after, _ := os.ReadFile(mark)
+	if result.ok || !bytes.Equal(before, after) {
 		t.fail(ruleData, "node %s has taken over %s in place of %s", m.Name, second.name, first.name)
 	}
 }
@@ -260,6 +265,15 @@ func changeBesideHungDrive(t *turn) {
 		t.fail(ruleAccess, "a hung disk keeps the settings of %s from taking effect: %s", v.name, result.errOut)
 	}
 	t.checkGuest(v, v.data(), clientTimeout)
+
+	// The settings also reach a leader by other ways than a new volume does.
+	if t.isPair() || t.createdVolumes >= maxVolumes {
+		return
+	}
+	created := t.createVolumeOn("" /* the data directory */)
+	if created == nil || t.write(created, created.data(), servedTimeout) != nil {
+		t.fail(ruleAccess, "a hung disk keeps a new volume on another disk from being served")
+	}
 }
 
 // repairDrives mounts each drive of a machine afresh in its own place, unless it works there.

@@ -53,6 +53,20 @@ var scenarios = []scenario{
 	{"lock", threeNodes, lockAfterFailover, "locks do not conflict", ruleData},
 	{"failover after a hiccup", threeNodes, pulledCable, "one deposition is a pattern", ruleWait},
 	{"overwrite at the size limit", oneNode, reachLimit, "overwrites count as growth", ruleData},
+	{"hung disk", oneWithDrives, changeBesideHungDrive, "one loop for all disks", ruleAccess},
+	{"late disks", threeWithDrives, mountLate, "absence is a failure", ruleStatus},
+	{"swapped disks", threeWithDrives, replaceSwappedDrive, "replace takes any disk", ruleData},
+}
+
+var (
+	oneWithDrives   = layout{name: oneNode.name, roles: oneNode.roles, copies: oneNode.copies, drives: true}
+	threeWithDrives = layout{name: threeNodes.name, roles: threeNodes.roles, copies: threeNodes.copies, drives: true}
+)
+
+// replaceSwappedDrive finds the fast part in place of its disk.
+func replaceSwappedDrive(t *turn) {
+	m := t.someDataNode()
+	t.swapAndChange(m, t.bays[m.Node][0], t.bays[m.Node][2], api.DiskReplace)
 }
 
 var upgradedWithWitness = layout{

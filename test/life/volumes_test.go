@@ -39,8 +39,17 @@ const (
 )
 
 func createVolume(t *turn) {
+	var disk string
+	if t.layout.drives {
+		disk = pick(t.rng, []string{bigDisk, bigDisk, smallDisk, ""})
+	}
+	t.createVolumeOn(disk)
+}
+
+// createVolumeOn returns the new volume, or nil if there is none.
+func (t *turn) createVolumeOn(disk string) *volume {
 	if t.createdVolumes >= maxVolumes {
-		return
+		return nil
 	}
 	ip := fmt.Sprintf("%s.%d", t.site.Network, firstVolumeHost+t.createdVolumes)
 	t.createdVolumes++
@@ -50,17 +59,21 @@ func createVolume(t *turn) {
 		"volume", "create", name, "--address", ip + "/24", "--copies", strconv.Itoa(t.layout.copies),
 		"--reserve", "64MiB", "--export", "/data", "--mode", "1777",
 	}
-	if t.layout.drives {
-		args = append(args, "--disk", pick(t.rng, []string{bigDisk, bigDisk, smallDisk, ""}))
+	if disk != "" {
+		args = append(args, "--disk", disk)
 	}
-	if t.holdfast(append(args, clientFlags(readWrite)...)...).ok {
-		t.volumes = append(t.volumes, &volume{
-			name:    name,
-			address: ip + ":2049",
-			exports: []*export{newExport("/data", readWrite)},
-			size:    newSetting[uint64](0),
-		})
+	if !t.holdfast(append(args, clientFlags(readWrite)...)...).ok {
+		return nil
 	}
+
+	created := &volume{
+		name:    name,
+		address: ip + ":2049",
+		exports: []*export{newExport("/data", readWrite)},
+		size:    newSetting[uint64](0),
+	}
+	t.volumes = append(t.volumes, created)
+	return created
 }
 
 func newExport(path string, guest access) *export {
