@@ -120,9 +120,11 @@ func (m *Manager) dispose(home *disk.Disk, id uint32, deletion redundancy.Deleti
 // was killed may have renamed a directory without that. syncVolumes returns an error if the disk is
 // not mounted, and so has only looked empty.
 func syncVolumes(home *disk.Disk) error {
-	err := home.Dir.Files().SyncDir(home.Dir.Join(datadir.Volumes))
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+	// The places to which a directory may have gone come first, or it could end up in none.
+	for _, name := range []string{datadir.Kept, datadir.Released, datadir.Volumes} {
+		if err := home.Dir.Files().SyncDir(home.Dir.Join(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
 	}
 	return home.Verify()
 }

@@ -326,7 +326,9 @@ func (d *Dir) move(from, to string) error {
 		return err
 	}
 
-	fromErr := d.Files().SyncDir(filepath.Dir(from))
-	toErr := d.Files().SyncDir(filepath.Dir(to))
-	return errors.Join(fromErr, toErr)
+	// The new name must be durable before the loss of the old one is.
+	if err := d.Files().SyncDir(filepath.Dir(to)); err != nil {
+		return err
+	}
+	return d.Files().SyncDir(filepath.Dir(from))
 }
