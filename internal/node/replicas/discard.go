@@ -122,7 +122,9 @@ func (m *Manager) dispose(home *disk.Disk, id uint32, deletion redundancy.Deleti
 func syncVolumes(home *disk.Disk) error {
 	// The places to which a directory may have gone come first, or it could end up in none.
 	for _, name := range []string{datadir.Kept, datadir.Released, datadir.Volumes} {
-		if err := home.Dir.Files().SyncDir(home.Dir.Join(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		err := home.Dir.Files().SyncDir(home.Dir.Join(name))
+		unreached := errors.Is(err, os.ErrNotExist) || (errors.Is(err, os.ErrPermission) && name != datadir.Volumes)
+		if err != nil && !unreached {
 			return err
 		}
 	}
