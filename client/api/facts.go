@@ -24,7 +24,7 @@ type Fault struct {
 	Setting string `json:"setting,omitempty"`
 	// Detail is human-readable text, such as an error or a missing item. No code parses it.
 	Detail string `json:"detail,omitempty"`
-	// Suggests is the command that Detail suggests, if any.
+	// Suggests is the step that Detail suggests, if any.
 	Suggests *Step `json:"suggests,omitzero"`
 	// Corrupt is set for FaultDamaged if the metadata or the log is known to be damaged, which an
 	// automatic rebuild repairs.

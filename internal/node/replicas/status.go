@@ -71,20 +71,15 @@ func (m *Manager) VolumeFaults(vol *cluster.Volume) (faults []api.Fault, corrupt
 	published := m.reportOf(vol.ID)
 	home := m.cfg.Disks.Named(m.DiskOf(vol))
 	homeInUse := home != nil && home.InUse()
-	add := func(kind api.FaultKind, setting, detail string) {
-		faults = append(faults, api.Fault{Kind: kind, Node: m.cfg.Identity.Name, Setting: setting, Detail: detail})
-	}
 
 	if homeInUse && !errors.Is(published.err, capacity.ErrNoSpace) {
 		if why := home.Space.Shortages.WaitReason(vol.ID, home.Usage().Total); why != "" {
-			add(api.FaultNoSpace, "", why)
+			faults = append(faults, api.Fault{Kind: api.FaultNoSpace, Node: m.cfg.Identity.Name, Detail: why})
 		}
 	}
 
-	if why := published.whyNotMoved(); why != "" && m.mustChangeDisk(vol) {
-		add(api.FaultNotInEffect, api.SettingDisk, why)
-	} else if why != "" {
-		add(api.FaultNotInEffect, "the setting `fast`", why)
+	if why := published.whyNotMoved(); why != nil {
+		faults = append(faults, m.moveFault(vol, why))
 	}
 
 	if !homeInUse {
@@ -113,15 +108,29 @@ func OpenFaults(node string, err error) (faults []api.Fault, corrupt bool) {
 	return []api.Fault{{Kind: api.FaultDamaged, Node: node, Detail: err.Error()}}, volumeserver.IsCorrupt(err)
 }
 
-// whyNotMoved returns why a replica stays where it should not be, or "".
-func (p *report) whyNotMoved() string {
-	if p.move == nil {
-		return p.refusal
+// whyNotMoved returns why a replica stays where it should not be, or nil.
+func (p *report) whyNotMoved() error {
+	if p.move == nil && p.refusal != "" {
+		return errors.New(p.refusal)
 	}
-	if problem := p.move.problem.Load(); problem != nil {
-		return (*problem).Error()
+	if p.move != nil {
+		if problem := p.move.problem.Load(); problem != nil {
+			return *problem
+		}
 	}
-	return ""
+	return nil
+}
+
+func (m *Manager) moveFault(vol *cluster.Volume, why error) api.Fault {
+	node := m.cfg.Identity.Name
+	fault := api.Fault{Kind: api.FaultNotInEffect, Node: node, Setting: "the setting `fast`", Detail: why.Error()}
+	if m.mustChangeDisk(vol) {
+		fault.Setting = api.SettingDisk
+	}
+	if errors.Is(why, errDoesNotFit) || capacity.IsFull(why) {
+		fault.Suggests = &api.Step{Action: api.ActionFreeSpace, Nodes: []string{node}}
+	}
+	return fault
 }
 
 // DescribeMoves adds the moves to the result of disk.Set.Status.

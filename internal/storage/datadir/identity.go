@@ -263,6 +263,10 @@ func (d *Dir) nameIn(mark, owner string) (string, error) {
 	}
 
 	rest, own := strings.CutPrefix(mark, owner+" ")
+	if cluster, _, _ := strings.Cut(owner, "/"); !own && strings.HasPrefix(mark, cluster+"/") {
+		return "", foreign("%s belongs to another node of this cluster: if that node has been replaced, "+
+			"`holdfast node disk replace` on this machine can use its copies. Otherwise mount an empty disk", d.Path)
+	}
 	if !own {
 		return "", foreign("%s belongs to another node: if its data is no longer needed, format it", d.Path)
 	}
