@@ -34,7 +34,7 @@ holdfast node disk add late /srv/late && move late
 
 # The disk dies, and another takes its place.
 rm /srv/shared-disk/part/disk.id
-await sh -c "holdfast status | grep FAILED"
+await sh -c "holdfast status | grep ABSENT"
 umount -l /srv/shared-disk
 plug shared-disk
 mkdir /srv/shared-disk/part

@@ -34,7 +34,7 @@ import (
 // a disk that hangs: after duplicateTimeout, or after StallTimeout while the queue is full. Another
 // Duplicate in the same directory then continues the work (resume.go).
 type Duplicate struct {
-	// StartsOver keeps the store from recording its changes, so that no later Duplicate can continue
+	// StartsOver keeps the store from recording changes, so that no later Duplicate can continue
 	// this one. It must be set before RepeatOn.
 	StartsOver bool
 
