@@ -75,7 +75,8 @@ func LocalConn(dataDir string) *Conn {
 // NewConn returns a Conn for the node that dial connects to. where names the node in errors. by, if
 // not empty, is the caller on whose behalf a node forwards requests.
 func NewConn(where, by string, dial Dial) *Conn {
-	header := http.Header{}
+	// By the user agent, a node tells this client from those that drop newer settings.
+	header := http.Header{"User-Agent": {"holdfast"}}
 	if by != "" {
 		header.Set(HeaderBy, by)
 	}

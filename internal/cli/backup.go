@@ -75,7 +75,8 @@ If the first backup would delete any, the command says how many and needs --yes.
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
   holdfast backup set main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
-    --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12`,
+    --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12
+  holdfast backup set main hourly --rate 2MiB   # also slows a running backup`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {

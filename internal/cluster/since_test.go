@@ -14,6 +14,7 @@ func TestNewSettingNeedsFinalizedUpgrade(t *testing.T) {
 		"create": {AddVolume: &AddVolume{Spec: spec}},
 		"set":    {SetVolume: &SetVolume{Spec: spec}},
 		"value":  {SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Delegations: config.DelegationsOld}}},
+		"nested": {SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Backups: []config.Backup{{Rate: 1 << 20}}}}},
 		"tick":   {ApplySpec: &ApplySpec{Spec: config.Spec{Tick: config.Duration(time.Second)}}},
 		"apply":  {ApplySpec: &ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}},
 	} {

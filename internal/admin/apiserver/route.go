@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync"
 
 	"github.com/klauspost/compress/gzhttp"
@@ -245,6 +246,9 @@ func (rt Route) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
+	// Unlike later ones, those releases did not replace the default of package http.
+	caller.OldClient = strings.HasPrefix(r.UserAgent(), "Go-http-client/")
 
 	r = r.WithContext(withWarnings(WithCaller(r.Context(), caller)))
 	if !rt.Is(api.Upload) {

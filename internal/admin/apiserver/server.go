@@ -67,6 +67,8 @@ type Caller struct {
 	Party cluster.Party
 	// Volume is the volume to which a cluster.PartyProvisioner is limited.
 	Volume string
+	// OldClient means that the request may come from the Go client of release 1.0 or 1.1.
+	OldClient bool
 
 	forwarded bool
 	// Mirror is the name in the certificate of a cluster.PartyMirror.

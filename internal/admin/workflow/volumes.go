@@ -204,8 +204,7 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 			"the configuration has changed since revision %d; read it again", request.Base)
 	}
 
-	// A client of release 1.0 omits the settings that it does not know, which must not reset them.
-	request.Spec.KeepNewSettings(&volume.Spec)
+	keepUnknownSettings(ctx, &request.Spec, &volume.Spec)
 	old := &config.Spec{Volumes: []config.VolumeSpec{volume.Spec}}
 	next := &config.Spec{Volumes: []config.VolumeSpec{request.Spec}}
 
@@ -278,11 +277,10 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 			state.Revision, request.Base)
 	}
 
-	// A client of release 1.0 omits the settings that it does not know, which must not reset them.
 	for i := range request.Spec.Volumes {
 		spec := &request.Spec.Volumes[i]
 		if old := state.Volume(spec.Name); old != nil {
-			spec.KeepNewSettings(&old.Spec)
+			keepUnknownSettings(ctx, spec, &old.Spec)
 		}
 	}
 	apply := &cluster.ApplySpec{
@@ -594,4 +592,13 @@ func (e Env) StartMaintenance(ctx context.Context, request api.MaintenanceReques
 // EndMaintenance ends maintenance.
 func (e Env) EndMaintenance(ctx context.Context, _ api.None) (api.Change, error) {
 	return e.do(ctx, cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
+}
+
+// keepUnknownSettings completes a volume that a client has sent back. A client of an earlier
+// release omits the settings that it does not know, which must not reset them.
+func keepUnknownSettings(ctx context.Context, spec, old *config.VolumeSpec) {
+	spec.KeepNewSettings(old)
+	if apiserver.CallerOf(ctx).OldClient {
+		spec.KeepUnknownSettings(old)
+	}
 }

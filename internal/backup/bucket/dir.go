@@ -52,7 +52,12 @@ func (d Dir) addStuck(delta int) {
 // usually on another server, and a system call that hangs there must neither keep a volume from
 // closing nor hold up the jobs that use other places. fn then goes on in the background. While
 // maxStuck calls in dir have timed out without returning, further calls fail at once.
-func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (none T, _ error) {
+func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (T, error) {
+	return extendable(ctx, dir, func(func()) (T, error) { return fn() })
+}
+
+// extendable is like abandonable, but fn can restart the timeout by calling extend.
+func extendable[T any](ctx context.Context, dir Dir, fn func(extend func()) (T, error)) (none T, _ error) {
 	hung := func() error {
 		return fmt.Errorf("directory %s has not responded for %v: check its disk or its server", dir, requestTimeout)
 	}
@@ -69,11 +74,17 @@ func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (non
 		close(late)
 	})
 
+	extend := func() {
+		if inTime := timer.Stop(); inTime {
+			timer.Reset(requestTimeout)
+		}
+	}
+
 	var result T
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		result, err = fn()
+		result, err = fn(extend)
 		if inTime := timer.Stop(); !inTime {
 			dir.addStuck(-1)
 		}
@@ -92,12 +103,14 @@ func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (non
 
 // Put implements Bucket.
 func (d Dir) Put(ctx context.Context, name string, data []byte) error {
-	_, err := abandonable(ctx, d, func() (any, error) { return nil, d.put(d.path(name), data) })
+	_, err := extendable(ctx, d, func(extend func()) (any, error) {
+		return nil, d.put(ctx, d.path(name), data, extend)
+	})
 	return err
 }
 
 // put writes a file durably. It uses a temporary file, so that no reader sees a part of it.
-func (d Dir) put(file string, data []byte) error {
+func (d Dir) put(ctx context.Context, file string, data []byte, extend func()) error {
 	dir := filepath.Dir(file)
 	// Only a subdirectory is created on demand. If d itself is missing, its disk may not be
 	// mounted.
@@ -111,7 +124,7 @@ func (d Dir) put(file string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := writeAndClose(temp, data); err != nil {
+	if err := writeAndClose(ctx, temp, data, extend); err != nil {
 		return errors.Join(err, os.Remove(temp.Name()))
 	}
 
@@ -130,12 +143,21 @@ func (d Dir) mkdir(files vfs.FS, dir string) error {
 	return files.SyncDir(string(d))
 }
 
-// writeAndClose writes and syncs f, and closes it even if that fails.
-func writeAndClose(f *os.File, data []byte) error {
-	if _, err := f.Write(data); err != nil {
-		return errors.Join(err, f.Close())
+// writeAndClose writes and syncs f, and closes it even if that fails. It calls extend whenever a
+// throttle lets it continue.
+func writeAndClose(ctx context.Context, f *os.File, data []byte, extend func()) error {
+	_, err := throttleOf(ctx).Write(ctx, data, func(piece []byte, limited bool) error {
+		if _, err := f.Write(piece); err != nil || !limited {
+			return err
+		}
+
+		// Otherwise the kernel would collect the pieces, and send them to a NAS at full speed.
+		extend()
+		return f.Sync()
+	})
+	if err == nil {
+		err = f.Sync()
 	}
-	err := f.Sync()
 	return errors.Join(err, f.Close())
 }
 

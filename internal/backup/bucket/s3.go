@@ -35,6 +35,7 @@ type S3Config struct {
 const (
 	dialTimeout = 30 * time.Second
 	// requestTimeout ends a transfer that has stalled. It lets a 16 MiB object pass at 30 KiB/s.
+	// For a throttled upload, it applies to each piece.
 	requestTimeout = 10 * time.Minute
 	// maxAttempts is low so that an outage is reported soon. Callers resume their work later.
 	maxAttempts = 4
@@ -80,7 +81,7 @@ func S3(config S3Config) (Bucket, error) {
 		Creds:      creds,
 		Secure:     endpoint.Scheme != "http",
 		Region:     config.Region,
-		Transport:  shared,
+		Transport:  pacedTransport{inner: shared},
 		MaxRetries: maxAttempts,
 	})
 	if err != nil {
@@ -136,12 +137,20 @@ func (b *s3) explain(verb, name string, err error) error {
 }
 
 func (b *s3) Put(ctx context.Context, name string, data []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(requestTimeout, func() { cancel(context.DeadlineExceeded) })
+	defer timer.Stop()
+	ctx = context.WithValue(ctx, extendKey{}, func() { timer.Reset(requestTimeout) })
 
-	// A bucket with Object Lock refuses an upload without a checksum.
-	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true}
+	// A bucket with Object Lock refuses an upload without a checksum. As that is signed, the body
+	// need not be. The library would do that only without TLS, in an encoding that gives an empty
+	// object no Content-Length, which some servers refuse.
+	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true}
 	_, err := b.client.Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
 	return b.explain("write", name, err)
 }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -154,6 +153,8 @@ func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repository.Backup, err error) {
 	yieldsBefore := b.yields.Load()
 	defer func() { err = b.explainYield(err, yieldsBefore) }()
+
+	ctx = bucket.WithThrottle(ctx, b.throttle)
 
 	requested := request != nil
 	full := requested && request.Full
@@ -767,7 +768,7 @@ func (b *backupJob) retained(ctx context.Context, all []repository.Backup) func(
 		b.warn("expired backups are kept for now", err)
 		return keepAll
 	}
-	if !reflect.DeepEqual(&b.spec, b.Spec().Backup(b.spec.Name)) {
+	if !b.runsAs(b.Spec().Backup(b.spec.Name)) {
 		return keepAll // the job is about to be stopped
 	}
 

@@ -22,7 +22,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -35,6 +34,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/limit"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
@@ -227,14 +227,14 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 
 	// A job whose settings have changed is stopped here, and started anew below.
 	for name, backup := range backups {
-		if !reflect.DeepEqual(&backup.spec, spec.Backup(name)) {
+		if !backup.runsAs(spec.Backup(name)) {
 			backup.stop()
 			delete(backups, name)
 			stopped = true
 		}
 	}
 	for export, mirror := range mirrors {
-		if next := spec.Mirror(export); !reflect.DeepEqual(&mirror.spec, next) {
+		if next := spec.Mirror(export); !mirror.runsAs(next) {
 			mirror.stop()
 			delete(mirrors, export)
 			if next == nil {
@@ -247,6 +247,7 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 	for _, wanted := range spec.Backups {
 		if backups[wanted.Name] == nil {
 			backup := &backupJob{job: js.newJob("backup", wanted.Name), spec: wanted}
+			backup.throttle = limit.NewThrottle(backup.currentRate)
 			backups[wanted.Name] = backup
 			backup.start(backup.step)
 		}
@@ -254,6 +255,7 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 	for _, wanted := range spec.Mirrors {
 		if mirrors[wanted.Export] == nil {
 			mirror := &mirrorJob{job: js.newJob("mirror", wanted.Export), spec: wanted}
+			mirror.throttle = limit.NewThrottle(mirror.currentRate)
 			mirrors[wanted.Export] = mirror
 			mirror.start(mirror.step)
 		}
@@ -410,6 +412,8 @@ type job struct {
 	work   sync.WaitGroup
 	turn   chan struct{} // is held during an operation
 	wake   chan struct{} // makes the loop reconsider its pause
+	// throttle paces what the job sends.
+	throttle *limit.Throttle
 
 	mu           sync.Mutex // guards the following fields
 	newestTime   time.Time  // of the newest snapshot that was transferred

@@ -15,6 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/limit"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
@@ -276,6 +277,7 @@ func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot)
 func (p *peer) stream(
 	ctx context.Context,
 	target schema.SnapshotSpec,
+	throttle *limit.Throttle,
 	produce func(ctx context.Context, write func(*snapdiff.Batch) error) error,
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -297,7 +299,15 @@ func (p *peer) stream(
 	stop := context.AfterFunc(ctx, func() { reader.Close() })
 	defer stop()
 
-	err := writeBatches(writer, func(write func(*snapdiff.Batch) error) error {
+	paced := writerFunc(func(data []byte) (int, error) {
+		return throttle.Write(ctx, data, func(piece []byte, _ bool) error {
+			_, err := writer.Write(piece)
+			return err
+		})
+	})
+
+	// Even at the lowest rate, the largest batch passes well within stallTimeout.
+	err := writeBatches(paced, func(write func(*snapdiff.Batch) error) error {
 		// Only waiting for the other side counts. This side may read for long between two batches.
 		stalled.Stop()
 		defer stalled.Reset(stallTimeout)
@@ -320,6 +330,11 @@ func (p *peer) stream(
 	}
 	return wrapRemote(answerErr)
 }
+
+// writerFunc implements io.Writer.
+type writerFunc func(data []byte) (int, error)
+
+func (f writerFunc) Write(data []byte) (int, error) { return f(data) }
 
 // writeBatches encodes what produce writes; see streamOptions. It ends the stream only on success.
 func writeBatches(w io.Writer, produce func(write func(*snapdiff.Batch) error) error) error {

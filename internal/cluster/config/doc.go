@@ -30,8 +30,8 @@
 //	flow      "true" if a struct, or each struct in a list, is one value on one line.
 //	diff      "-" if a change has no effect.
 //	stored    The SecretKind of a setting that takes secret:NAME in place of a file.
-//	since     The cluster version that a setting of the cluster or of a volume needs, if it is
-//	          newer than release 1.0.
+//	since     The cluster version that a setting of the cluster file needs, if it is newer than
+//	          release 1.0.
 //
 // Rules that involve several settings are code, starting at checkSpec. So are the warnings that
 // do, which are methods named warning.

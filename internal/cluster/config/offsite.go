@@ -34,6 +34,8 @@ type Backup struct {
 	// Lock is how long after each backup S3 Object Lock protects all backups that the job keeps.
 	// The bucket must have a default retention.
 	Lock Duration `json:"lock,omitzero" min:"1h" max:"87600h" zero:"that the job extends no locks" flag:"lock" warn:"removal: the locks of the backups will run out"`
+	// Rate is the amount of data per second that the job may write to its repository.
+	Rate Size `json:"rate,omitempty" min:"64KiB" zero:"no limit" since:"19" flag:"rate"`
 }
 
 // Repository is a place for backups. Readers and the witness see the configuration, so it only
@@ -88,6 +90,8 @@ type Mirror struct {
 	Every Duration `json:"every,omitzero" default:"5m" min:"1s" max:"8760h" flag:"every"`
 	// MaxLag is the lag that raises an alert.
 	MaxLag Duration `json:"max_lag,omitzero" zero:"the default: three intervals, and at least 5m" flag:"max-lag"`
+	// Rate is the amount of data per second that this side may send.
+	Rate Size `json:"rate,omitempty" min:"64KiB" zero:"no limit" since:"19" flag:"rate"`
 }
 
 // timeOfDayLayout is the layout of Backup.At for time.Parse.

@@ -39,8 +39,29 @@ func checkVersion(value reflect.Value, version uint32) error {
 		if setting.sinceVersion > version && !setting.of(value).IsZero() {
 			return needsVersion(setting.key, setting.sinceVersion)
 		}
+		for _, inner := range setting.structsIn(value) {
+			if err := checkVersion(inner, version); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
+}
+
+// structsIn returns the structs that a field of parent holds.
+func (f *field) structsIn(parent reflect.Value) (all []reflect.Value) {
+	if !f.holdsStructs() {
+		return nil
+	}
+	value := f.of(parent)
+	if !f.isList() {
+		return []reflect.Value{value}
+	}
+
+	for i := range value.Len() {
+		all = append(all, value.Index(i))
+	}
+	return all
 }
 
 func needsVersion(setting string, version uint32) error {
@@ -57,6 +78,31 @@ func (v *VolumeSpec) KeepNewSettings(old *VolumeSpec) {
 	for _, setting := range schemaOf(value.Type()).fields {
 		if setting.sinceVersion != 0 && setting.of(value).IsZero() {
 			setting.of(value).Set(setting.of(oldValue))
+		}
+	}
+}
+
+// KeepUnknownSettings is like KeepNewSettings, but includes the settings of exports, backup jobs
+// and other parts of the volume. Current clients remove those by omitting them, so it is only for
+// requests from the clients of earlier releases.
+func (v *VolumeSpec) KeepUnknownSettings(old *VolumeSpec) {
+	keepUnknown(reflect.ValueOf(v).Elem(), reflect.ValueOf(old).Elem())
+}
+
+func keepUnknown(value, old reflect.Value) {
+	for _, setting := range schemaOf(value.Type()).fields {
+		if setting.sinceVersion != 0 && setting.of(value).IsZero() {
+			setting.of(value).Set(setting.of(old))
+			continue
+		}
+
+		for _, inner := range setting.structsIn(value) {
+			for _, oldInner := range setting.structsIn(old) {
+				// The items of a list are identified by their first key, such as a name or a path.
+				if !setting.isList() || reflect.DeepEqual(inner.Field(0).Interface(), oldInner.Field(0).Interface()) {
+					keepUnknown(inner, oldInner)
+				}
+			}
 		}
 	}
 }

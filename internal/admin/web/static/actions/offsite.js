@@ -80,7 +80,7 @@ export const editBackupJob = (volume, job) => ({
   title: `Edit backup job ${job}`,
   effect: [backupEffect, "to continue a repository that has other backups, add a new job instead"],
   schema: schemas.BackupJob,
-  layout: { first: ["every", "at", "keep"], omit: ["name"], fields: backupFields },
+  layout: { first: ["every", "at", "keep", "rate"], omit: ["name"], fields: backupFields },
   command: ["backup", "set", volume, job],
 });
 
