@@ -271,6 +271,8 @@ type DatasetSummary struct {
 	SnapshotBytes uint64 `json:"snapshot_bytes"`
 	// Largest lists the exports that store the most.
 	Largest []QuotaUse `json:"largest,omitempty"`
+	// LargestUsers lists the users who store the most in those exports, while space is short.
+	LargestUsers []QuotaUse `json:"largest_users,omitempty"`
 	// ExportQuotas and OwnerQuotas list the quotas that are fullest. NearLimit counts all that are
 	// used to QuotaWarning or more.
 	ExportQuotas []QuotaUse `json:"export_quotas,omitempty"`

@@ -340,7 +340,8 @@ const (
 	// SeverityRisk means that the next failure stops a volume, or loses the newest data if only one
 	// disk has it.
 	SeverityRisk Severity = "at risk"
-	// SeverityDown means that the clients of a volume get no response.
+	// SeverityDown means that the clients of a volume get no response, or cannot write because it
+	// is full.
 	SeverityDown Severity = "down"
 	// SeverityCutOff means that the queried node cannot reach any other node, so the cluster's
 	// state is unknown.

@@ -622,13 +622,30 @@ type ClientStatus struct {
 // SpaceStatus describes the space on the file system that holds the volume. The leader reports the
 // replica with the least space.
 type SpaceStatus struct {
+	// AvailableBytes is what clients can still write, within the disks' reserve and the volume's
+	// size. UsedPercent is how full that makes the volume. Both are as `df` shows them on a client,
+	// and are absent if no leader of release 1.2 or later has reported them.
+	AvailableBytes *uint64 `json:"available_bytes,omitzero"`
+	UsedPercent    int     `json:"used_percent,omitzero"`
+
 	Node       string `json:"node,omitempty"` // the node with that file system
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
 	// ReserveBytes is the space that must stay free. The volume cannot grow while less than this is
 	// free. It exceeds the volume's setting if the volumes on that disk need more.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
-	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
+	Full         bool   `json:"full"` // growth is refused: a replica is down to its reserve
+	// Refused means that a client's write has failed for lack of disk space, and that there has
+	// been no room since. Full is then set too.
+	Refused bool `json:"refused,omitzero"`
+	// AtSize is like Full for the volume's size.
+	AtSize bool `json:"at_size,omitzero"`
+	// Warning is 80 or 90 from when the disk is that many percent full until it is clearly less
+	// so, and otherwise 0. SizeWarning is the same for the volume's size.
+	Warning     int `json:"warning_percent,omitzero"`
+	SizeWarning int `json:"size_warning_percent,omitzero"`
+	// Fullest lists Node and the nodes that have about as little space, sorted by name.
+	Fullest []string `json:"fullest,omitzero"`
 	// Exhausted means that there is no room for any overwrite, because the reserve is used up.
 	Exhausted bool `json:"exhausted,omitempty"`
 	// WritesWait means that clients have tried to overwrite data, and are waiting for space.
@@ -652,30 +669,13 @@ type FastSpaceStatus struct {
 	ReserveBytes uint64 `json:"reserve_bytes"`
 	// MetadataBytes is about what the volume's metadata and smallest files take on each fast part.
 	MetadataBytes uint64 `json:"metadata_bytes"`
+	// Warning and Fullest are as for the disks with the file data.
+	Warning int      `json:"warning_percent,omitzero"`
+	Fullest []string `json:"fullest,omitzero"`
 	// LowNodes lists the nodes whose fast parts keep the volume from growing.
 	LowNodes []string `json:"low,omitempty"`
 	// FewInodes lists the nodes in Low whose fast parts lack free inodes, but not free bytes.
 	FewInodes []string `json:"few_inodes,omitempty"`
-}
-
-// Lacks is like SpaceStatus.Lacks for the fast part.
-func (s *FastSpaceStatus) Lacks() uint64 {
-	space := SpaceStatus{FreeBytes: s.FreeBytes, ReserveBytes: s.ReserveBytes, Full: len(s.LowNodes) > 0}
-	return space.Lacks()
-}
-
-// Lacks returns the bytes that must be freed to end the alert about a full or nearly full disk,
-// with a margin, or 0. A disk is nearly full if its free space is less than twice the reserve.
-func (s *SpaceStatus) Lacks() uint64 {
-	const margin = 4 << 20
-	switch {
-	case s.Full:
-		belowReserve := s.ReserveBytes - min(s.ReserveBytes, s.FreeBytes)
-		return belowReserve + margin
-	case s.FreeBytes/2 < s.ReserveBytes:
-		return 2*s.ReserveBytes - s.FreeBytes + margin
-	}
-	return 0
 }
 
 // LogStatus describes the size of the local Raft log.

@@ -15,6 +15,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 )
 
 func newStatus(o *options) *cobra.Command {
@@ -32,14 +33,16 @@ Each volume is in one of these states:
   one copy  only one disk has the newest data, which is lost if that disk fails
   down      no node is serving the volume
 
-ENCRYPTED says whether the disks of the copies are encrypted: yes, no, unknown, or declared in the
+AVAILABLE is what clients can still write, as df shows it to them.
+
+ENCRYPTED appears once a copy is on an encrypted disk. It says yes, no, unknown, or declared in the
 node's configuration file.
 
 Exit code:
   0  all is well
   1  no node responded
   3  something needs attention: ATTENTION, REDUCED, AT RISK
-  4  DOWN: a volume is not responding to clients, or a failover group is not running
+  4  DOWN: a volume is not responding to clients or is full, or a failover group is not running
   5  unknown, because the node cannot reach any other node: CUT OFF, REMOVED
 
 With --nagios, the command is a check for Nagios, Icinga and similar systems. It exits within 8
@@ -209,10 +212,18 @@ func printStatusVolumes(o *options, status *api.Status) error {
 	}
 
 	fmt.Fprintln(o.out)
-	t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS", "ENCRYPTED")
+	columns := []string{"VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "AVAILABLE", "CLIENTS"}
+	if slices.ContainsFunc(status.Volumes, hasEncryptedCopy) {
+		columns = append(columns, "ENCRYPTED")
+	}
+
+	t := newTable(columns...)
 	for _, v := range status.Volumes {
-		t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, status.Quorum.Pair), usedText(v),
-			clientsText(v), encryptedText(&v))
+		cells := []any{
+			v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, status.Quorum.Pair), usedText(v),
+			availableText(&v), clientsText(v), encryptedText(&v),
+		}
+		t.row(cells[:len(columns)]...)
 	}
 	if err := t.print(o.out, o.painter()); err != nil {
 		return err
@@ -407,7 +418,7 @@ func safetyCell(volume api.VolumeStatus) cell {
 		return cell{"one copy", bad}
 	case volume.Safety == api.SafetyFull && !volume.Serving && volume.Role == "leader":
 		return cell{"taking over", warn}
-	case volume.Space.Full:
+	case volume.Space.RefusesWrites():
 		return cell{string(volume.Safety) + ", full", bad}
 	case volume.Safety == api.SafetyFull:
 		return cell{string(volume.Safety), good}
@@ -512,6 +523,21 @@ func usedText(v api.VolumeStatus) string {
 		return humanize.IBytes(v.UsedBytes)
 	}
 	return humanize.IBytes(v.UsedBytes) + " of " + humanize.IBytes(v.SizeBytes)
+}
+
+// availableText says what clients can still write, and how full that makes the volume.
+func availableText(v *api.VolumeStatus) string {
+	if v.Space.AvailableBytes == nil {
+		return "-"
+	}
+	return fmt.Sprintf("%s (%d %% full)", humanize.IBytes(*v.Space.AvailableBytes), v.Space.UsedPercent)
+}
+
+// hasEncryptedCopy reports whether a copy's disk is known or declared to be encrypted.
+func hasEncryptedCopy(v api.VolumeStatus) bool {
+	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Encrypted == config.EncryptedYes || r.Encrypted == config.EncryptedDeclared
+	})
 }
 
 // encryptedText says whether the disks of the copies are encrypted, in one word if all are alike.

@@ -291,6 +291,7 @@ func printVolume(o *options, volume *api.Volume) error {
 // Raft log.
 func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(key string, value any)) {
 	line("used", humanize.IBytes(status.UsedBytes))
+	line("available", availableText(status))
 	if d := status.Datasets; d != nil && d.Snapshots > 0 {
 		line("snapshots", fmt.Sprintf("%d, which hold %s of that", d.Snapshots, humanize.IBytes(d.SnapshotBytes)))
 	}
@@ -315,7 +316,7 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 	}
 	free := humanize.IBytes(status.Space.FreeBytes)
 	total := humanize.IBytes(status.Space.TotalBytes)
-	node := cmp.Or(status.Space.Node, leaderText(*status))
+	node := cmp.Or(api.List(status.Space.Fullest), status.Space.Node, leaderText(*status))
 	line("disk", fmt.Sprintf("%s free of %s on %s%s", free, total, node, notes))
 	if fast != nil {
 		line("fast part", fastSpaceText(fast))

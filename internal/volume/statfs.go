@@ -175,6 +175,10 @@ func (v *Volume) TakeWantedBytes() uint64 { return v.base.WantedBytes.Swap(0) }
 // space since the last call.
 func (v *Volume) TakeOverwriteDelayed() bool { return v.base.OverwriteDelayed.Swap(false) }
 
+// TakeShortage describes the last entry that was refused for lack of space since the last call, or
+// returns nil.
+func (v *Volume) TakeShortage() *txn.Shortage { return v.base.Shortage.Swap(nil) }
+
 // Footprint returns the current figures. It never waits for the disk.
 func (v *Volume) Footprint() Footprint {
 	_, state, _ := v.loadStatus()

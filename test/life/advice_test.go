@@ -119,7 +119,10 @@ func (a *advisor) follow(status *api.Status, alert *api.Alert) {
 
 	// The advice leaves the new size to the administrator.
 	for _, v := range a.volumes {
-		if alert.Code == "size-limit" && alert.Volume == v.name {
+		if alert.Volume != v.name {
+			continue
+		}
+		if alert.Code == "size-limit" || (alert.Code == "space-low" && status.Volume(v.name).SizeLevel() > 0) {
 			a.resize(v, ampleSize)
 		}
 	}

@@ -220,6 +220,15 @@ func fillDisk(t *turn) {
 		return
 	}
 
+	// A large disk gets its warnings long before it is down to the reserve.
+	if t.oneIn(4) {
+		percent := pick(t.rng, []uint64{85, 95})
+		t.say("# another program fills the disk of node %s to %d %%", m.Name, percent)
+		m.Disk.Crowd(percent)
+		t.disturb(m, 0)
+		return
+	}
+
 	// Less than the reserve stops growth, and less than 32 MiB stops everything.
 	free := pick(t.rng, []uint64{16 << 20, 48 << 20, 100 << 20})
 	t.say("# another program fills the disk of node %s, until %d MiB are free", m.Name, free>>20)

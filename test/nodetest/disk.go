@@ -31,6 +31,8 @@ const (
 type Disk struct {
 	mu   sync.Mutex
 	size uint64
+	// crowdedPercent is the argument of Crowd.
+	crowdedPercent uint64
 	// The size becomes nextSize once more than resizeAbove bytes are in use, unless that is 0.
 	resizeAbove, nextSize uint64
 
@@ -43,13 +45,22 @@ func (d *Disk) Resize(size uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.size = size
+	d.crowdedPercent = 0
 }
 
-// Limited reports whether the disk has a size.
+// Crowd makes the disk huge, and lets other programs take a part of it until it is resized.
+func (d *Disk) Crowd(percent uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.size = 0
+	d.crowdedPercent = percent
+}
+
+// Limited reports whether the disk has a size, or is crowded.
 func (d *Disk) Limited() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.size != 0
+	return d.size != 0 || d.crowdedPercent != 0
 }
 
 // ResizeWhen changes the size once more than used bytes are in use, as if another program took the
@@ -68,7 +79,7 @@ func (d *Disk) Space(data string) (free, total uint64, err error) {
 	defer d.mu.Unlock()
 
 	if d.size == 0 {
-		return hugeBytes, hugeBytes, nil // It has not been resized.
+		return hugeBytes - hugeBytes/100*d.crowdedPercent, hugeBytes, nil // It has not been resized.
 	}
 
 	used := Usage(filepath.Join(data, datadir.Volumes)) + Usage(filepath.Join(data, datadir.Trash))

@@ -324,10 +324,10 @@ func isIsolated(status *api.Status) bool {
 }
 
 // hasAlert reports whether the rules that have run so far have raised an alert of at least the
-// given severity for the volume.
+// given severity for the volume. That it is full says nothing about its copies, and does not count.
 func (s *view) hasAlert(volume string, least api.Severity) bool {
 	return slices.ContainsFunc(s.alerts, func(a api.Alert) bool {
-		return a.Volume == volume && rank(a.Severity) >= rank(least)
+		return a.Volume == volume && rank(a.Severity) >= rank(least) && !s.onlyRefusesWrites(&a)
 	})
 }
 

@@ -454,7 +454,7 @@ var examples = []struct {
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b"}}
 		s.Volumes[0].UsedBytes = 5 << 20
-	}, nil, "uses 5.0 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
+	}, nil, "own files. Until there is space, `systemctl stop holdfast`"},
 	{
 		"volume-full",
 		func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} },
@@ -570,6 +570,21 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
 		}, "only 512 MiB"},
+	{"space-low", func(s *api.Status) {
+		diskAt(85)(s)
+		s.Volumes[0].Space.Fullest = []string{"b"}
+	}, nil, "the disk of node b is 85 % full"},
+	{"space-low", diskAt(80), diskAt(79), "the disks of nodes a, b and c are 80 % full, so clients"},
+	{"space-low", usedOf(80, nil), usedOf(79, nil), "it has used 80 % of its size"},
+	{"nearly-full", diskAt(90), diskAt(89), "by removing files of main (/home holds 900 GiB), or enlarge it"},
+	{"nearly-full", func(s *api.Status) {
+		diskAt(90)(s)
+		s.Volumes[0].UsedBytes = 100 << 30
+	}, nil, "where other programs hold 800 GiB"},
+	{"nearly-full", func(s *api.Status) {
+		diskAt(90)(s)
+		s.Volumes[0].Datasets.SnapshotBytes = 600 << 30
+	}, nil, "by deleting snapshots of main (600 GiB)"},
 	{"audit-loss", func(s *api.Status) {
 		lost := &api.AuditLoss{Records: 9, User: "1000", Client: "10.0.0.7"}
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAuditLoss, Node: "a", Audit: lost}}
@@ -1294,4 +1309,23 @@ func judged(s *api.Status) ([]api.Alert, api.Verdict) {
 	(&view{Status: s}).nameScarceResources()
 	v := evaluate(s)
 	return v.alerts, v.verdict()
+}
+
+// diskAt fills three equal disks with the files of one export. Clients can use 1000 GiB of them.
+func diskAt(percent uint64) func(*api.Status) {
+	return func(s *api.Status) {
+		volume := &s.Volumes[0]
+		volume.UsedBytes = 10 * percent << 30
+		volume.Datasets = &api.DatasetSummary{
+			Largest: []api.QuotaUse{{Path: "/home", Used: api.Usage{Bytes: volume.UsedBytes, Files: 2}}},
+		}
+		volume.Space = api.SpaceStatus{
+			Node:         "b",
+			Fullest:      []string{"a", "b", "c"},
+			FreeBytes:    1001<<30 - volume.UsedBytes,
+			TotalBytes:   1001 << 30,
+			ReserveBytes: 1 << 30,
+		}
+		volume.Space.Warning = volume.Space.NextWarning(0)
+	}
 }

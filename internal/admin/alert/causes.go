@@ -135,9 +135,11 @@ func MayStillHold(status *api.Status) func(cluster.AlertKey) bool {
 
 // covers reports whether a current alert includes the condition of an earlier one.
 func covers(alert *api.Alert, earlier cluster.AlertKey) bool {
-	aboutSpace := earlier.Code == codeFull || earlier.Code == "nearly-full"
-	sameOrFull := alert.Code == earlier.Code || alert.Code == codeFull
-	if aboutSpace && sameOrFull {
+	levels := []string{codeSpaceLow, codeNearlyFull, codeFull}
+	earlierLevel := slices.Index(levels, earlier.Code)
+	diskIsFuller := earlierLevel >= 0 && slices.Index(levels, alert.Code) >= earlierLevel
+	volumeIsFuller := earlier.Code == codeSpaceLow && earlier.Volume != "" && alert.Code == codeSizeLimit
+	if diskIsFuller || volumeIsFuller {
 		// The disk has only become fuller, or full for other volumes too.
 		return earlier.Volume == "" || concerns(alert, earlier.Volume)
 	}

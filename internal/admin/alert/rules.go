@@ -284,12 +284,12 @@ var rules = []Rule{
 		Action: "find that machine by the reported MAC address and remove the volume's address from it",
 	},
 	{
-		Code: codeFull, Severity: api.SeverityAttention, find: volumeFull,
+		Code: codeFull, Severity: api.SeverityDown, find: volumeFull,
 		Message: "volume V: clients cannot write because the disk of node X is full",
-		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, " +
+		Meaning: "a copy's disk is down to the volume's reserve, or a write was refused and there has been no room " +
+			"since. Every copy must store what clients write, " +
 			"so the volume cannot grow. Other programs may have used the space. Reading and removing go on. " +
-			"So does overwriting, until it needs space that the reserve no longer has: it then waits, " +
-			"and the severity becomes DOWN. " +
+			"So does overwriting, until it needs space that the reserve no longer has: it then waits. " +
 			"Volumes on the same disks share one alert. " +
 			"It says so if the full disk is a [fast part](volumes.md#free-space-with-a-fast-part)",
 		Action: "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using " +
@@ -731,10 +731,10 @@ var rules = []Rule{
 			"To change it, run `holdfast volume set main --must-answer 10.0.0.1`",
 	},
 	{
-		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull, Benign: true,
+		Code: codeNearlyFull, Severity: api.SeverityAttention, find: disksAt(api.SpaceNearlyFull), Benign: true,
 		Message: "the disk of node X is nearly full",
-		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. " +
-			"When it is used up, the volume cannot grow",
+		Meaning: "the disk is 90 % full, or the free space above the volume's reserve is smaller than the reserve " +
+			"itself. When it is used up, the volume cannot grow. The alert ends at 88 %",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
 			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names. " +
 			"Or [move the volume to a larger disk](../how-to/get-more-space.md)",
@@ -743,10 +743,17 @@ var rules = []Rule{
 		Code: codeSizeLimit, Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
 		Message: "volume V: it has used N % of its size",
 		Meaning: "files and snapshots take 90 % or more of the volume's `size`. " +
-			"At 100 %, clients can only overwrite and remove. The severity becomes DOWN if " +
-			"[overwrites have to wait](volumes.md#overwriting-on-a-full-volume)",
+			"From the first refused write, the severity is DOWN, and clients can only remove and " +
+			"[overwrite](volumes.md#overwriting-on-a-full-volume). The alert ends at 88 %",
 		Action: "delete the snapshot that the alert names, remove files, " +
 			"or run `holdfast volume set VOLUME --size SIZE`",
+	},
+	{
+		Code: codeSpaceLow, Severity: api.SeverityAttention, find: spaceLow, Benign: true,
+		Message: "the disk of node X is N % full",
+		Meaning: "a volume's disk is 80 % full, or the volume has used 80 % of its `size`. The alert ends at 78 %",
+		Action: "`holdfast explain` says what holds the space. " +
+			"Remove some of it, or [get more space](../how-to/get-more-space.md)",
 	},
 	{
 		Code: api.AlertDiskFilling, Severity: api.SeverityAttention, find: diskFilling, Benign: true,

@@ -15,17 +15,22 @@ import (
 )
 
 const (
-	codeNoSpace   = "no-space"
-	codeDiskFull  = "disk-full"
-	codeSizeLimit = "size-limit"
+	codeNoSpace    = "no-space"
+	codeDiskFull   = "disk-full"
+	codeSizeLimit  = "size-limit"
+	codeNearlyFull = "nearly-full"
+	codeSpaceLow   = "space-low"
 )
+
+// describeFunc returns the alert about a volume that is short of space on some nodes.
+type describeFunc func(status *view, volume *api.VolumeStatus, nodes []string) finding
 
 // eachDisk builds a rule with one alert for all volumes that are short of space on the same disks.
 // shortNodes lists the nodes on which a volume is short of space. describe gets the volume that
 // lacks the most bytes, and the nodes that are short of space for any of the volumes. It must set
 // the alert's Text and Remedy, and eachDisk adds the volumes' names.
 func eachDisk(
-	shortNodes func(*api.VolumeStatus) []string, describe func(volume *api.VolumeStatus, nodes []string) finding,
+	shortNodes func(*api.VolumeStatus) []string, describe describeFunc,
 ) findFunc {
 	return func(status *view, found func(finding)) {
 		for _, volumes := range status.shortVolumesByDisks(shortNodes) {
@@ -49,7 +54,7 @@ func eachDisk(
 			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int {
 				return cmp.Compare(lacks(a), lacks(b))
 			})
-			alert := describe(worst, nodes)
+			alert := describe(status, worst, nodes)
 			if len(worst.Space.FewInodes) == 0 && shortFastPart(worst) == nil {
 				// The snapshot is chosen by the bytes that it frees, which says nothing about
 				// inodes or metadata.
@@ -95,32 +100,32 @@ func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) 
 }
 
 // shortFastPart returns a volume's fast part if its alert about space is about that, or else nil. A
-// full part comes before a nearly full one, and then the fast part before the large disk.
+// higher level of shortage comes first, and then the fast part before the large disk.
 func shortFastPart(volume *api.VolumeStatus) *api.FastSpaceStatus {
 	fast := volume.Space.Fast
-	if fast == nil || fast.Lacks() == 0 {
-		return nil
-	}
-	if volume.Space.Full && len(fast.LowNodes) == 0 {
+	if fast == nil || fast.AsDisk().Level() < max(volume.Space.Level(), api.SpaceLow) {
 		return nil
 	}
 	return fast
 }
 
-// lacks returns the bytes that must be freed to end a volume's alert about space.
-func lacks(volume *api.VolumeStatus) uint64 {
+// shortPart returns the part of a volume's disk that its alert about space is about.
+func shortPart(volume *api.VolumeStatus) *api.SpaceStatus {
 	if fast := shortFastPart(volume); fast != nil {
-		return fast.Lacks()
+		return fast.AsDisk()
 	}
-	return volume.Space.Lacks()
+	return &volume.Space
 }
+
+// lacks returns the bytes that must be freed to end a volume's alert about space.
+func lacks(volume *api.VolumeStatus) uint64 { return shortPart(volume).Lacks() }
 
 // fastPartAlert describes the full or nearly full fast parts of the given nodes.
 func fastPartAlert(volume *api.VolumeStatus, nodes []string) finding {
 	fast := volume.Space.Fast
 	lacking := humanize.IBytes(fast.Lacks())
 	alert := finding{
-		Text: "the fast part of the disk of node " + fast.Node + " is nearly full",
+		Text: plural(nodes, "the fast part of ", "the fast parts of ") + fullnessText(fast.AsDisk(), nodes),
 		Detail: fmt.Sprintf("Node %s has %s free there, and the reserve is %s. The metadata and smallest files of "+
 			"volume %s take %s. Removing many small files, and the snapshots that have them, frees space there; "+
 			"removing large files hardly does",
@@ -158,15 +163,21 @@ func fullNodes(volume *api.VolumeStatus) []string {
 		return nil
 	case shortFastPart(volume) != nil:
 		return volume.Space.Fast.LowNodes
-	case len(volume.Space.LowNodes) == 0:
+	case len(volume.Space.FewInodes) > 0:
+		return volume.Space.LowNodes
+	}
+
+	nodes := slices.Concat(volume.Space.LowNodes, volume.Space.Fullest)
+	if len(nodes) == 0 {
 		// Without a list, only the node with the least space is known.
 		return []string{volume.Space.Node}
 	}
-	return volume.Space.LowNodes
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
 }
 
 // freeSpaceRemedy returns the advice for a lack of disk space on the nodes.
-func freeSpaceRemedy(volume *api.VolumeStatus, nodes []string) remedy {
+func freeSpaceRemedy(status *view, volume *api.VolumeStatus, nodes []string) remedy {
 	const (
 		mib             = 1 << 20
 		maxSuggestedMiB = 1024
@@ -183,12 +194,12 @@ func freeSpaceRemedy(volume *api.VolumeStatus, nodes []string) remedy {
 		return run("Lower the reserve, which takes most of the disk, with ", lower).when(api.IfWanted)
 	}
 
-	return freeSpace("Free "+humanize.IBytes(volume.Space.Lacks())+" on the file system of "+storageText(volume)+
-		", without touching Holdfast's own files, or enlarge it", nodes...)
+	return freeSpace("Free "+humanize.IBytes(space.Lacks())+" on the file system of "+storageText(volume)+
+		status.holdersOf(volume).advice()+", or enlarge it", nodes...)
 }
 
 // volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
-var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) finding {
+var volumeFull = eachDisk(fullNodes, func(status *view, volume *api.VolumeStatus, nodes []string) finding {
 	if shortFastPart(volume) != nil {
 		return fastPartAlert(volume, nodes)
 	}
@@ -196,10 +207,8 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
 	alert := finding{
 		Text:   "clients cannot write because " + disks + plural(nodes, " is", " are") + " full",
-		Remedy: freeSpaceRemedy(volume, nodes),
-		Detail: fmt.Sprintf("Node %s has %s free, and the reserve is %s. Volume %s uses %s, and `du -x` shows the rest",
-			volume.Space.Node, humanize.IBytes(volume.Space.FreeBytes), humanize.IBytes(volume.Space.ReserveBytes),
-			volume.Name, humanize.IBytes(volume.UsedBytes)),
+		Remedy: freeSpaceRemedy(status, volume, nodes),
+		Detail: status.holdersOf(volume).String(),
 	}
 
 	if few := volume.Space.FewInodes; len(few) > 0 {
@@ -228,50 +237,99 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 	return alert
 })
 
-// nearlyFullNodes lists the node that will soon keep a volume from growing, if there is one.
-func nearlyFullNodes(volume *api.VolumeStatus) []string {
-	if volume.Space.Full || lacks(volume) == 0 {
-		return nil
+// fullnessText says how full the disks of some nodes are.
+func fullnessText(space *api.SpaceStatus, nodes []string) string {
+	fullness := fmt.Sprintf("%d %% full", space.Disk().Percent())
+	if space.Level() == api.SpaceNearlyFull {
+		fullness = "nearly full"
 	}
-	if fast := shortFastPart(volume); fast != nil {
-		return []string{fast.Node}
-	}
-	return []string{volume.Space.Node}
+	return plural(nodes, "the disk of ", "the disks of ") + nodesText(nodes) + plural(nodes, " is ", " are ") + fullness
 }
 
-// nearlyFull reports volumes whose disks will soon be full.
-var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, nodes []string) finding {
-	if shortFastPart(volume) != nil {
-		return fastPartAlert(volume, nodes)
+// disksAt builds the rule for the disks that have reached a level below api.SpaceFull.
+func disksAt(level int) findFunc {
+	shortNodes := func(volume *api.VolumeStatus) []string {
+		switch part := shortPart(volume); {
+		case part.Level() != level:
+			return nil
+		case len(part.Fullest) == 0:
+			return []string{part.Node} // earlier releases name only one node
+		default:
+			return part.Fullest
+		}
 	}
 
-	space := &volume.Space
-	writable := space.FreeBytes - min(space.FreeBytes, space.ReserveBytes)
-	return finding{
-		Text: fmt.Sprintf("the disk of node %s is nearly full, so clients can write only %s more",
-			space.Node, humanize.IBytes(writable)),
-		Remedy: freeSpaceRemedy(volume, nodes),
-	}
-})
+	return eachDisk(shortNodes, func(status *view, volume *api.VolumeStatus, nodes []string) finding {
+		if shortFastPart(volume) != nil {
+			return fastPartAlert(volume, nodes)
+		}
 
-// sizeLimit reports volumes that have nearly reached their configured size.
+		space := &volume.Space
+		writable := humanize.IBytes(space.Disk().Available)
+		return finding{
+			Text:   fullnessText(space, nodes) + ", so clients can write only " + writable + " more",
+			Remedy: freeSpaceRemedy(status, volume, nodes),
+			Detail: status.holdersOf(volume).String(),
+		}
+	})
+}
+
+// spaceLow reports the first warning, for disks and for the sizes of volumes.
+func spaceLow(status *view, found func(finding)) {
+	disksAt(api.SpaceLow)(status, found)
+	for i := range status.Volumes {
+		if volume := &status.Volumes[i]; volume.Serving && volume.SizeLevel() == api.SpaceLow {
+			alert := sizeAlert(volume)
+			alert.Volume = volume.Name
+			found(alert)
+		}
+	}
+}
+
+// sizeLimit reports volumes that have reached their configured size, or nearly so.
 var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(finding)) {
-	excess := api.OverWarning(volume.UsedBytes, volume.SizeBytes)
-	if !volume.Serving || excess == 0 {
+	if !volume.Serving || volume.SizeLevel() < api.SpaceNearlyFull {
 		return
 	}
 
-	used := api.Usage{Bytes: volume.UsedBytes}.Fraction(api.Usage{Bytes: volume.SizeBytes})
-	alert := finding{
-		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
-		Remedy: sizeRemedy(volume),
+	alert := sizeAlert(volume)
+	if volume.Space.AtSize {
+		alert.Severity = api.SeverityDown
+		alert.Text = "clients cannot write because " + alert.Text
 	}
-	alert = withReclaim(alert, excess, volume)
 	if !volume.Space.Full { // a full disk has an alert of its own
 		alert = withWaitingWrites(alert, volume)
 	}
 	found(alert)
 })
+
+// sizeAlert says how much of its size a volume has used, and for what.
+func sizeAlert(volume *api.VolumeStatus) finding {
+	used := api.Usage{Bytes: volume.UsedBytes}.Fraction(api.Usage{Bytes: volume.SizeBytes})
+	alert := finding{
+		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
+		Remedy: sizeRemedy(volume),
+		Detail: contentsText(volume),
+	}
+	return withReclaim(alert, volume.SizeLacks(), volume)
+}
+
+// IsAboutSpace reports whether the alerts with the given code can say that a volume is full.
+func IsAboutSpace(code string) bool { return code == codeFull || code == codeSizeLimit }
+
+// onlyRefusesWrites reports whether an alert is about a full volume whose clients still get
+// responses. That is as urgent as an outage, but is none.
+func (s *view) onlyRefusesWrites(alert *api.Alert) bool {
+	if !IsAboutSpace(alert.Code) {
+		return false
+	}
+
+	waits := func(volume api.VolumeStatus) bool { return concerns(alert, volume.Name) && volume.Space.WritesWait }
+	hidesOutage := func(symptom api.Alert) bool {
+		return symptom.Severity == api.SeverityDown && concerns(alert, symptom.Volume)
+	}
+	return !slices.ContainsFunc(s.Volumes, waits) && !slices.ContainsFunc(s.symptoms, hidesOutage)
+}
 
 // withWaitingWrites raises an alert about space to an outage if the clients of one of the volumes
 // are waiting for that space.
@@ -342,7 +400,7 @@ func snapshotHolders(volume *api.VolumeStatus) string {
 // sizeRemedy returns the remedy for a volume that is close to its configured size.
 func sizeRemedy(volume *api.VolumeStatus) remedy {
 	resize := holdfast("volume", "set", volume.Name, "--size", "SIZE").fillIn("SIZE")
-	return join(other("Remove files"), run(", or raise the limit with ", resize)).when(api.IfWanted)
+	return join(other("Remove files"+largestExportText(volume)), run(", or raise the limit with ", resize)).when(api.IfWanted)
 }
 
 // withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could
@@ -422,11 +480,11 @@ func causedByFullDisk(failure api.Cause) bool {
 }
 
 // explainFullDisk mentions a symptom in the detail of full, the alert about a full disk. It does so
-// only if the symptom is more severe than full, or is one that a reader would not expect: a failed
-// job or operation, or a configuration that cannot be changed.
+// only if the symptom is severe, or is one that a reader would not expect: a failed job or
+// operation, or a configuration that cannot be changed.
 func explainFullDisk(full, symptom *api.Alert) {
 	unexpected := causedByFullDisk(symptom.Cause) || symptom.Code == codeNoQuorum
-	if rank(symptom.Severity) > rank(full.Severity) || unexpected {
+	if rank(symptom.Severity) > rank(api.SeverityAttention) || unexpected {
 		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
 	}
 }

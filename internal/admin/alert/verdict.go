@@ -30,7 +30,9 @@ func (s *view) summary(worst api.Severity) string {
 	volumes := s.volumesWith(worst)
 	degraded := worst != api.SeverityOK && worst != api.SeverityAttention && rank(worst) <= rank(api.SeverityDown)
 	if degraded && len(volumes) == 0 {
-		return s.alerts[0].Text + "." + s.unresponsiveText()
+		fact := s.alerts[0]
+		fact.Remedy = ""
+		return fact.String() + "." + s.unresponsiveText()
 	}
 
 	switch worst {
@@ -73,10 +75,15 @@ func (s *view) cutOffSummary() string {
 
 // downSummary returns the summary for volumes whose clients are waiting.
 func (s *view) downSummary(volumes []string) string {
-	if code := s.alerts[0].Code; code == codeFull || code == codeDiskFull {
+	var code string
+	if i := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return !s.onlyRefusesWrites(&a) }); i >= 0 {
+		code = s.alerts[i].Code
+	}
+
+	if code == codeFull || code == codeDiskFull {
 		return "requests to " + volumesText(volumes) + " are waiting because a disk is full."
 	}
-	if s.alerts[0].Code == codeSizeLimit {
+	if code == codeSizeLimit {
 		return "writes to " + volumesText(volumes) + " are waiting for space."
 	}
 	return "clients of " + volumesText(volumes) + " are getting no response."
@@ -186,6 +193,7 @@ func (s *view) volumesWith(severity api.Severity) []string {
 
 	// An alert that is hidden as the symptom of another still counts for its volume.
 	all := slices.Concat(s.alerts, s.symptoms)
+	all = slices.DeleteFunc(all, func(a api.Alert) bool { return s.onlyRefusesWrites(&a) })
 	for i := range s.Volumes {
 		name := s.Volumes[i].Name
 		if slices.ContainsFunc(all, func(a api.Alert) bool { return a.Severity == severity && a.Volume == name }) {

@@ -82,6 +82,9 @@ var (
 	limit = newGauge("volume_limit_bytes", "The volume's size limit; 0 means unlimited.", "volume")
 	full  = newGauge("volume_full", "Whether the volume refuses to grow because a disk is nearly full: 1 or 0.",
 		"volume")
+	available = newGauge("volume_available_bytes",
+		"What clients can still write, within the disks' reserve and the volume's size. Reported by the leader.",
+		"volume")
 	clients = newGauge("volume_clients", "Clients known to the leader.", "volume")
 	applied = newCounter("volume_applied_entries_total",
 		"Entries of the volume's log that this replica has applied.", "volume")
@@ -270,6 +273,9 @@ func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
 	emit(limit, float64(volume.SizeBytes), volume.Name)
 	emit(clients, float64(volume.ClientCount), volume.Name)
 	emit(full, boolValue(volume.Space.Full), volume.Name)
+	if bytes := volume.Space.AvailableBytes; bytes != nil {
+		emit(available, float64(*bytes), volume.Name)
+	}
 	emitDatasets(emit, volume.Name, volume.Datasets)
 
 	for _, replica := range volume.Replicas {

@@ -27,7 +27,7 @@ func Flaws(status *api.Status, volume *api.VolumeStatus, name string) []bool {
 	unable := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Effect == api.EffectUnable })
 	full := slices.Contains(volume.Space.LowNodes, name) || hasFault(api.FaultDiskFull, api.FaultNoSpace)
 
-	// As in api.SpaceStatus.Lacks, a disk is nearly full if less than twice the reserve is free.
+	// As in api.SpaceStatus.Level, a disk is nearly full if less than twice the reserve is free.
 	nearlyFull := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
 		return d.Name == volume.DiskOn(name) && d.FreeBytes/2 < volume.Space.ReserveBytes
 	})

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/redundancy"
 )
 
@@ -35,7 +36,11 @@ func Tolerance(status *api.Status) *api.Tolerance {
 	now := WhatIf(status, nil /* without */)
 	all := slices.Concat(now.Volumes, now.Groups)
 	affected := slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected })
-	if status.Verdict.Severity == api.SeverityDown || affected {
+
+	// A full volume is still served. If its writes are waiting, it is among the affected ones.
+	isOutage := func(a api.Alert) bool { return a.Severity == api.SeverityDown && !alert.IsAboutSpace(a.Code) }
+	onlyFull := len(status.Alerts) > 0 && !slices.ContainsFunc(status.Alerts, isOutage)
+	if affected || (status.Verdict.Severity == api.SeverityDown && !onlyFull) {
 		return nil
 	}
 

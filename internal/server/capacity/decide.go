@@ -50,7 +50,9 @@ type Verdict struct {
 	LeastFast NodeSpace
 	ShortFast []NodeSpace
 
-	hasNeighbors bool // other volumes use one of the disks
+	replicas     []NodeSpace // all that set limits
+	complete     bool        // every responding replica with data has reported
+	hasNeighbors bool        // other volumes use one of the disks
 }
 
 // Available returns the bytes by which the volume can grow.
@@ -89,7 +91,7 @@ const pacedLag = 16 << 20
 // majority of the voters has room for it. A replica whose disk is exhausted may then fall behind.
 // Its limits are ignored from then on, and it catches up once it has space.
 func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verdict {
-	verdict := Verdict{Least: own}
+	verdict := Verdict{Least: own, complete: own.Total > 0}
 	verdict.add(own, footprint, true /* paced */)
 
 	// The counts include the leader.
@@ -116,6 +118,7 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 			exhausted++
 		}
 		if report.Total == 0 {
+			verdict.complete = verdict.complete && peer.Witness
 			continue // a witness, or no report yet
 		}
 
@@ -164,6 +167,7 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 // If paced is set, the replica also lowers LogEnd, Share and RemovalEnd, the limits that make
 // clients wait for the replica instead of failing their requests.
 func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool) {
+	v.replicas = append(v.replicas, replica)
 	atCeiling := replica.Ceiling != 0 && replica.Ceiling <= footprint.Used
 	if replica.Below || atCeiling {
 		v.Full = true

@@ -30,6 +30,7 @@ func (Plugin) Open(_ context.Context, replica *feature.Replica) feature.Feature 
 		ConfirmSpec: replica.ConfirmSpec,
 		Exec:        opened.execScheduled,
 		BytesToFree: replica.Space.Lacks,
+		Headroom:    replica.Space.Headroom,
 		Receiving:   replica.Receiving,
 		Now:         replica.Now,
 		AgreedTime:  replica.Cluster.AgreedTime,

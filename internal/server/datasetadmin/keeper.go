@@ -50,6 +50,8 @@ type Config struct {
 	Exec func(ctx context.Context, cmd dataset.Command) error
 	// BytesToFree returns the bytes that must be freed to end an alert about space, or 0.
 	BytesToFree func() uint64
+	// Headroom, if set, is feature.Space.Headroom.
+	Headroom func() (bytes uint64, writesWait bool)
 	// Receiving returns the copy or restore that is running for a dataset, or "".
 	Receiving func(path string) cause.Transfer
 	// Now reads the wall clock.
@@ -147,9 +149,14 @@ func (s *surveyor) step(ctx context.Context, firstTick bool) {
 		s.Log.Warn("failed to summarize the usage of the exports", "err", err)
 	}
 
-	// Surveys may take at most 1/share of the time. They are more urgent while space is lacking.
+	// Surveys may take at most 1/share of the time. They are more urgent if little space is left,
+	// but not on a disk that may stay four fifths full for years.
 	share := time.Duration(surveyShare)
-	if lackingBytes > 0 {
+	var headroom uint64
+	if s.Headroom != nil {
+		headroom, _ = s.Headroom()
+	}
+	if lackingBytes > headroom {
 		share = urgentShare
 	}
 	s.nextSurveyAt = began.Add(max(surveyInterval, share*time.Since(began)))

@@ -44,6 +44,12 @@ func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lackingByt
 		}
 	}
 
+	if lackingBytes > 0 {
+		if err := found.addLargestUsers(ctx, vol); err != nil {
+			return found, err
+		}
+	}
+
 	// Snapshots that free less are worth naming too, because writes may be waiting for them.
 	const leastWorthNaming = 1 << 20
 	for wanted := lackingBytes; wanted > 0; wanted /= 4 {
@@ -103,6 +109,28 @@ func (f *findings) addOwners(ctx context.Context, vol Volume, export *config.Exp
 		return ctx.Err()
 	}
 	return unlessGone(err)
+}
+
+// addLargestUsers finds the users who store the most in the largest exports.
+func (f *findings) addLargestUsers(ctx context.Context, vol Volume) error {
+	// Clients can invent any number of owners.
+	const maxOwners = 100_000
+
+	for _, export := range f.Largest {
+		seen := 0
+		err := vol.Owners(export.Path, func(owner schema.OwnerUsage) bool {
+			use := api.QuotaUse{Path: export.Path, Kind: kindOf(owner), ID: owner.ID, Used: api.Usage(owner.Usage)}
+			if use.Kind == api.OwnerUser {
+				f.LargestUsers = addTop(f.LargestUsers, use, func(q api.QuotaUse) uint64 { return q.Used.Bytes })
+			}
+			seen++
+			return seen < maxOwners && ctx.Err() == nil
+		})
+		if unlessGone(err) != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 // addQuota ranks a quota in a list of the fullest ones, and counts it if it is near its limit.

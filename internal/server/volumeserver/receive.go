@@ -312,6 +312,9 @@ func (m *machine) Execute(first uint64, entries [][]byte, onReply func(reply []b
 	if m.TakeOverwriteDelayed() {
 		m.intake.space.gate.NoteDelayedWrite()
 	}
+	if shortage := m.TakeShortage(); shortage != nil {
+		m.intake.space.gauge.NoteShortage(*shortage)
+	}
 	used := m.Footprint().Used
 	for _, entry := range executed {
 		m.intake.space.account.NoteApplied(len(entry), used)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"net/netip"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -55,6 +54,7 @@ type space struct {
 	files    *ReplicaFiles
 	reporter *reporter
 	account  *capacity.Account
+	gauge    capacity.Gauge
 
 	dataWriter *dataWriter
 
@@ -129,6 +129,7 @@ func (sp *space) watch() {
 
 // check measures the disk, and passes the result on to the leader's budget.
 func (sp *space) check() {
+	sp.gauge.NoteUsage(sp.volume.Footprint())
 	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(measured peerreport.Space) {
 		sp.own.Store(&measured)
 		sp.reporter.send()
@@ -327,22 +328,22 @@ func (sp *space) Guard() *capacity.Guard {
 }
 
 // Lacks implements feature.Space. It returns the bytes that must be freed to end the most urgent
-// shortage: first a full disk, then a volume that is near its size limit, then a nearly full disk.
-// It ignores fast parts, to which the bytes of file data make no difference.
+// shortage, of the disks or of the volume's size. It ignores fast parts, to which the bytes of file
+// data make no difference.
 func (sp *space) Lacks() uint64 {
 	verdict := sp.verdict.Load()
-	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve}
-	status.Full = len(verdict.Short) > 0
-
-	overWarning := api.OverWarning(sp.volume.Usage())
-	switch {
-	case status.Full:
-		return status.Lacks()
-	case overWarning > 0:
-		return overWarning // the volume has nearly reached its own size limit
-	default:
-		return status.Lacks() // 0 unless the disk is nearly full
+	footprint := sp.volume.Footprint()
+	status := api.VolumeStatus{
+		UsedBytes: footprint.Used,
+		SizeBytes: footprint.Limit,
+		Space:     sp.gauge.Describe(verdict, footprint, sp.replica.Serving(), sp.nodeName),
 	}
+	status.Space.Full = len(verdict.Short) > 0 || status.Space.Refused
+
+	if !status.Space.Full && status.SizeLevel() >= status.Space.Level() {
+		return status.SizeLacks()
+	}
+	return status.Space.Lacks()
 }
 
 // Headroom implements feature.Space.
@@ -372,49 +373,13 @@ func (sp *space) writesWait(verdict *capacity.Verdict) bool {
 // status describes the space. Only a leader has the reports of the other replicas.
 func (sp *space) status(raft *core.Status) api.SpaceStatus {
 	verdict := sp.decide(*raft)
-	status := api.SpaceStatus{
-		Node:         sp.nodeName(verdict.Least.Node),
-		FreeBytes:    verdict.Least.Free,
-		TotalBytes:   verdict.Least.Total,
-		ReserveBytes: verdict.Least.Reserve,
-		Full:         verdict.Full,
-		Exhausted:    verdict.Exhausted && raft.Role == core.RoleLeader,
-		WritesWait:   sp.writesWait(verdict) && raft.Role == core.RoleLeader,
-	}
+	leads := raft.Role == core.RoleLeader
 
-	for _, short := range verdict.Short {
-		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
-		if short.LacksOnlyInodes() {
-			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
-		}
-	}
-
-	if verdict.LeastFast.Fast.Total > 0 {
-		status.Fast = sp.fastStatus(verdict)
-		for _, node := range status.Fast.LowNodes {
-			if !slices.Contains(status.LowNodes, node) {
-				status.LowNodes = append(status.LowNodes, node)
-			}
-		}
-	}
-	return status
-}
-
-func (sp *space) fastStatus(verdict *capacity.Verdict) *api.FastSpaceStatus {
-	least := &verdict.LeastFast
-	status := &api.FastSpaceStatus{
-		Node:         sp.nodeName(least.Node),
-		FreeBytes:    least.Fast.Free,
-		TotalBytes:   least.Fast.Total,
-		ReserveBytes: least.Fast.Reserve,
-	}
-	status.MetadataBytes, _ = sp.files.disk.MetadataBytes()
-
-	for _, short := range verdict.ShortFast {
-		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
-		if short.FastLacksOnlyInodes() {
-			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
-		}
+	status := sp.gauge.Describe(verdict, sp.volume.Footprint(), leads, sp.nodeName)
+	status.Exhausted = verdict.Exhausted && leads
+	status.WritesWait = sp.writesWait(verdict) && leads
+	if status.Fast != nil {
+		status.Fast.MetadataBytes, _ = sp.files.disk.MetadataBytes()
 	}
 	return status
 }

@@ -223,11 +223,8 @@ func (s *Server) health(ctx context.Context, _ api.None) (health api.Health, err
 		return nil
 	})
 
-	if !status.Space.Full {
-		health.AvailableBytes = surplus(status.Space.FreeBytes, status.Space.ReserveBytes)
-	}
-	if status.SizeBytes > 0 {
-		health.AvailableBytes = min(health.AvailableBytes, surplus(status.SizeBytes, status.UsedBytes))
+	if available := status.Space.AvailableBytes; available != nil {
+		health.AvailableBytes = *available
 	}
 
 	for _, member := range status.Replicas {

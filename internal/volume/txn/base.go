@@ -68,6 +68,8 @@ type Base struct {
 	PendingAtimes atimeUpdates
 	// OverwriteDelayed is explained at Volume.TakeOverwriteDelayed.
 	OverwriteDelayed atomic.Bool
+	// Shortage is explained at Volume.TakeShortage.
+	Shortage atomic.Pointer[Shortage]
 	// Predecessor is nil unless the volume has taken over from another server. It changes under mu.
 	Predecessor atomic.Pointer[schema.Predecessor]
 

@@ -222,7 +222,37 @@ func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
 	if pending > 0 && Within(diskLimit, usedAfterJobs, bytes) && Within(volumeLimit, usedAfterJobs, bytes) {
 		return nfsstatus.ErrDelay
 	}
+
+	sp.noteShortage(diskLimit, volumeLimit)
 	return nfsstatus.ErrNoSpace
+}
+
+// Shortage describes the state in which a client's change was refused for lack of space.
+type Shortage struct {
+	// Used and Limit are the volume's usage and its size limit.
+	Used, Limit uint64
+	// OfDisk and OfSize say which of the two had no room.
+	OfDisk, OfSize bool
+}
+
+// noteShortage records a refusal for the volume's status. A huge allocation that is refused while
+// there is room for ordinary writes does not make the volume full.
+func (sp *Space) noteShortage(diskLimit, volumeLimit uint64) {
+	if !sp.tx.Writable || sp.tx.Internal {
+		return
+	}
+
+	const largestWrite = 2 << 20 // with its metadata
+	used := sp.tx.State.Used
+	shortage := Shortage{
+		Used:   used,
+		Limit:  sp.tx.State.Limit,
+		OfDisk: sp.Room.Full || !Within(diskLimit, used, largestWrite),
+		OfSize: !Within(volumeLimit, used, min(largestWrite, volumeLimit/2)),
+	}
+	if shortage.OfDisk || shortage.OfSize {
+		sp.tx.Base.Shortage.Store(&shortage)
+	}
 }
 
 // deletesSnapshots reports whether a job is freeing the space of a deleted snapshot.

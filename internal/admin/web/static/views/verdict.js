@@ -9,9 +9,15 @@ import { remediesOf } from "../actions/remedies.js";
 
 const nameOf = ({ name }) => name;
 const names = (all) => list(all.map(nameOf), 3);
+const concerns = (alert, volume) => alert.volume === volume || alert.affects?.includes(volume);
 const unknown = ["plain", "Unknown"];
 
-function clientsAnswer({ volumes, groups: allGroups = [], alerts = [] }) {
+function clientsAnswer({ volumes, groups: allGroups = [], alerts: allAlerts = [] }) {
+  // A full volume still responds, unless its writes are waiting.
+  const aboutSpace = (alert) => ["volume-full", "size-limit"].includes(alert.code);
+  const waits = (alert) =>
+    volumes?.some(({ name, down, space }) => (down || space?.writes_wait) && concerns(alert, name));
+  const alerts = allAlerts.filter((alert) => !aboutSpace(alert) || waits(alert));
   const groups = allGroups.filter((group) => group.state !== "off");
   const all = [...(volumes ?? []), ...groups];
   const outage = (kind, service) => alerts.some((alert) => alert.severity === "down" && alert[kind] === service.name);
@@ -23,15 +29,15 @@ function clientsAnswer({ volumes, groups: allGroups = [], alerts = [] }) {
     ...groups.filter((group) => outage("group", group) || !["running", "unmanaged", "unknown"].includes(group.state)),
   ];
   const unsure = all.filter((service) => service.serving === false || service.state === "unknown");
-  const full = all.filter((service) => service.space?.full);
+  const full = all.filter((service) => service.space?.full || service.space?.at_size);
   const others = all.filter((service) => !down.includes(service) && !unsure.includes(service));
   if (down.length && others.length)
     return ["bad", "Partly", `No response from ${names(down)}. Still served: ${names(others)}.`];
   if (down.length) return ["bad", "No", `No response from ${names(down)}.`];
   if (alerts.some((alert) => alert.severity === "down")) return ["bad", "Not all", "See the first alert."];
   if (unsure.length) return [...unknown, `This node cannot see ${names(unsure)}.`];
+  if (full.length) return ["bad", "Partly", `No space is left for new data in ${names(full)}.`];
   if (alerts.some((alert) => alert.code === "shut-out")) return ["warn", "Partly", "Some new clients cannot connect."];
-  if (full.length) return ["warn", "Partly", `A full disk refuses new data in ${names(full)}.`];
   if (all.length === 0) return ["plain", "Nothing to serve", "No volume or failover group is in use."];
   const clients = all.reduce((sum, service) => sum + (service.client_count ?? 0), 0);
   const what = [

@@ -57,6 +57,8 @@ const volumeActions = (status, volume) => [
   deleteVolume(volume),
 ];
 
+const available = ({ space }) =>
+  space?.available_bytes !== undefined && `${bytes(space.available_bytes)} (${space.used_percent ?? 0} % full)`;
 const stored = (volume) => volume.serving && html`<${Used} used=${volume.used_bytes} limit=${volume.size_bytes} />`;
 
 export function Volumes() {
@@ -75,6 +77,7 @@ export function Volumes() {
     amountColumn("Exports", (volume) => volume.export_count),
     amountColumn("Clients", (volume) => volume.client_count),
     { heading: "Stored", kind: "number", cell: stored, sort: (volume) => volume.used_bytes },
+    { heading: "Available", kind: "number", cell: available, sort: (volume) => volume.space?.available_bytes ?? 0 },
     actionsColumn(nameOf, (volume) => volumeActions(status, volume)),
   ];
   const texts = (volume) => [volume.name, volumeState(volume), volume.address, volume.leader];
@@ -92,11 +95,13 @@ const timeLeft = (seconds) => (seconds ? `, ${duration(seconds * 1e9)} left` : "
 
 function Space({ volume }) {
   const { space, datasets } = volume;
-  const fullest = (disk, full) => html`${disk.node && `node ${disk.node}: `}<${DiskSpace} disk=${disk} full=${full} />`;
+  const where = (disk) => disk.node && `node ${(disk.fullest ?? [disk.node]).join(", ")}: `;
+  const fullest = (disk, full) => html`${where(disk)}<${DiskSpace} disk=${disk} full=${full} />`;
   const electionTimeout = duration(volume.election_timeout_ns);
   const lateFailover = `would begin only after ${electionTimeout}, because nodes were recently slow`;
   const facts = [
     ["Stored", stored(volume)],
+    ["Available to clients", available(volume)],
     [
       "In snapshots",
       datasets?.snapshots > 0 && `${bytes(datasets.snapshot_bytes)}, held by ${count(datasets.snapshots, "snapshot")}`,
