@@ -181,7 +181,7 @@ func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Noti
 	message := draft.message
 
 	if draft.due(past) {
-		compose(message)
+		compose(message, pageOf(now.Status))
 		return message, draft.record
 	}
 	if len(message.Failovers) > 0 {

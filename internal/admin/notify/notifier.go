@@ -307,7 +307,7 @@ func (n *Notifier) Test(ctx context.Context, status *api.Status, name string) ([
 			Verdict: status.Verdict,
 			Test:    true,
 		}
-		compose(message)
+		compose(message, pageOf(status))
 		message.Text += "Node " + sender.Name + " has sent this test.\n"
 		sending.Go(func() { all[i] = n.cfg.Send(ctx, sender.Number, channel, message) })
 	}

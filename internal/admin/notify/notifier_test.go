@@ -293,9 +293,9 @@ func TestManyVolumes(t *testing.T) {
 		})
 	}
 
-	compose(notification)
+	compose(notification, "" /* page */)
 
-	const prefix = "[office] AT RISK: é"
+	const prefix = "[office] AT RISK: 100 volumes: a copy is missing"
 	if !strings.HasPrefix(notification.Subject, prefix) || len(notification.Subject) > maxSubject {
 		t.Errorf("got the subject %q, want at most %d bytes that start with %q",
 			notification.Subject, maxSubject, prefix)
@@ -306,6 +306,39 @@ func TestManyVolumes(t *testing.T) {
 	})
 	if strings.Count(notification.Text, "Start node b") != 1 || !listsAll {
 		t.Errorf("want the remedy once and all 100 volumes on one line, got:\n%s", notification.Text)
+	}
+}
+
+func TestSubjectNamesTheNews(t *testing.T) {
+	backup := api.Alert{Severity: api.SeverityAttention, Volume: "main", Text: "backup nightly has failed"}
+	disk := api.Alert{Severity: api.SeverityRisk, Node: "b", Text: "disk big of node b has failed"}
+	failover := api.Failover{Volume: "main", From: "b", To: "a", Outage: time.Second, Cause: "node b is stopping"}
+	fine := api.Verdict{Severity: api.SeverityOK, Text: "all volumes are safe"}
+	risky := api.Verdict{Severity: api.SeverityRisk, Text: "all volumes are served"}
+	status := &api.Status{Node: "b", Nodes: []api.NodeStatus{
+		{Name: "a", Page: "https://a:7443/"}, {Name: "b", Page: "https://b:7443/"}, {Name: "c"},
+	}}
+
+	for want, message := range map[string]api.Notification{
+		"ATTENTION: volume main: backup nightly has failed":   {Verdict: risky, Begun: []api.Alert{backup}},
+		"AT RISK: disk big of node b has failed (and 1 more)": {Verdict: risky, Begun: []api.Alert{backup, disk}},
+		"RESOLVED: disk big of node b has failed":             {Verdict: fine, Ended: []api.Alert{disk}},
+		"RESOLVED (still AT RISK): volume main: backup nightly has failed": {
+			Verdict: risky, Ended: []api.Alert{backup},
+		},
+		"FAILOVER: volume main went from node b to node a, and was unavailable for 1s: node b is stopping": {
+			Verdict: fine, Failovers: []api.Failover{failover},
+		},
+	} {
+		message.Cluster = "office"
+		compose(&message, pageOf(status))
+		if message.Subject != "[office] "+want || !strings.HasPrefix(message.Text, want+"\n") {
+			t.Errorf("got the subject %q and the text %q, want both to begin with %q",
+				message.Subject, message.Text, want)
+		}
+		if !strings.Contains(message.Text, "https://b:7443/\n") {
+			t.Errorf("got %q, want a link to the sender's page", message.Text)
+		}
 	}
 }
 

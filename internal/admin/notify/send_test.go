@@ -25,7 +25,7 @@ func message() *api.Notification {
 		Verdict: api.Verdict{Severity: api.SeverityDown, Text: hostile + strings.Repeat(" long", 30)},
 		Begun:   []api.Alert{{Text: hostile, Remedy: "Start node b"}},
 	}
-	compose(notification)
+	compose(notification, "" /* page */)
 	return notification
 }
 

@@ -15,8 +15,48 @@ const (
 	maxLine    = 2000
 )
 
-// compose fills in a message's subject and text.
-func compose(message *api.Notification) {
+// pageOf returns the URL of a web page of the cluster, preferably the queried node's, or "".
+func pageOf(status *api.Status) string {
+	var page string
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		if node.Page != "" && (page == "" || node.Name == status.Node) {
+			page = node.Page
+		}
+	}
+	return page
+}
+
+// headline returns the most important news of a message. The verdict would not do: it describes the
+// whole cluster, and may begin with good news.
+func headline(message *api.Notification) string {
+	worstFirst := func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) }
+	begun := merge(slices.SortedStableFunc(slices.Values(message.Begun), worstFirst))
+	ended := merge(slices.SortedStableFunc(slices.Values(message.Ended), worstFirst))
+
+	switch {
+	case len(begun) > 0:
+		return strings.ToUpper(string(begun[0].Severity)) + ": " + begun[0].Text + andMore(len(begun)-1)
+	case len(message.Failovers) > 0:
+		return "FAILOVER: " + describeFailover(&message.Failovers[0]) + andMore(len(message.Failovers)-1)
+	case len(ended) > 0 && message.Verdict.Severity != api.SeverityOK:
+		still := strings.ToUpper(string(message.Verdict.Severity))
+		return "RESOLVED (still " + still + "): " + ended[0].Text + andMore(len(ended)-1)
+	case len(ended) > 0:
+		return "RESOLVED: " + ended[0].Text + andMore(len(ended)-1)
+	}
+	return message.Verdict.String()
+}
+
+func andMore(count int) string {
+	if count == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (and %d more)", count)
+}
+
+// compose fills in a message's subject and text. page is the result of pageOf.
+func compose(message *api.Notification, page string) {
 	var body strings.Builder
 	// Texts contain the names of files and clients, which must not be able to forge a line.
 	line := func(indent, text string) { body.WriteString(indent + shorten(api.Printable(text), maxLine) + "\n") }
@@ -26,8 +66,10 @@ func compose(message *api.Notification) {
 		testPrefix = "Test: "
 		line("", "This is a test of the notifications. The cluster's current state is:")
 	}
-	message.Subject = shorten(api.Printable("["+message.Cluster+"] "+testPrefix+message.Verdict.String()), maxSubject)
-	line("", message.Verdict.String())
+	message.Subject = shorten(api.Printable("["+message.Cluster+"] "+testPrefix+headline(message)), maxSubject)
+
+	// A chat shows no subject, and its preview shows only the first line.
+	line("", headline(message))
 
 	if len(message.Begun) > 0 {
 		body.WriteString("\nNew alerts:\n")
@@ -53,6 +95,13 @@ func compose(message *api.Notification) {
 	}
 	for _, alert := range merge(message.Ended) {
 		line("- ", alert.Text)
+	}
+
+	if !message.Test {
+		line("\nThe cluster is now ", message.Verdict.String())
+	}
+	if page != "" {
+		line("\nWeb page: ", page)
 	}
 
 	seenAt := message.Time.Format("2006-01-02 15:04:05 MST")
