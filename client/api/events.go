@@ -13,8 +13,8 @@ import (
 type EventOptions struct {
 	After uint64 `json:"after,omitempty"` // the number of the last event already seen
 	Wait  bool   `json:"wait,omitempty"`  // wait until there is an event that matches
-	// Kind is one or more of config, node, move, member, cluster, client, data, refused and alert,
-	// separated by commas.
+	// Kind is one or more of config, node, move, member, cluster, client, data, refused, access and
+	// alert, separated by commas.
 	Kind string `json:"kind,omitzero"`
 	// Severity is the lowest severity to show: info, warning or critical.
 	Severity event.Severity `json:"severity,omitzero"`

@@ -16,7 +16,7 @@ var (
 
 // Notification is one message to a channel. Webhooks and commands receive it as JSON.
 type Notification struct {
-	// Subject is the cluster's name and the verdict, on one line.
+	// Subject is the cluster's name and the worst new alert, or else what has ended, on one line.
 	Subject string `json:"subject"`
 	// Text is the whole message for people to read. For a webhook it is escaped as Slack requires.
 	Text    string `json:"text"`

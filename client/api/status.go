@@ -446,6 +446,9 @@ type VolumeStatus struct {
 	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
 	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
 	Refusals []Refusal       `json:"refused,omitempty"`  // clients that hit a limit; leader only
+	// RefusedClients lists the clients that the exports' rules have refused in the last hour, and
+	// still would; leader only. A brief status omits it.
+	RefusedClients []RefusedClient `json:"refused_clients,omitzero"`
 	// ClientCount is the number of Clients, which a brief status omits; leader only.
 	ClientCount int `json:"client_count,omitempty"`
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
@@ -618,6 +621,32 @@ type ClientStatus struct {
 	// V3 is set for an NFSv3 client.
 	V3 bool `json:"v3,omitempty"`
 }
+
+// RefusedClient describes a client that the rules of an export have kept from something.
+type RefusedClient struct {
+	Address string `json:"address"`
+	// Export is absent if the client was refused before it had named a path.
+	Export string `json:"export,omitzero"`
+	// Reason is unlisted, port, security, read-only or root-squash. Text says the same to people.
+	Reason string `json:"reason"`
+	Text   string `json:"text"`
+	// Rule is the entry of the client list that applies, or else a summary of the list.
+	Rule string `json:"rule,omitzero"`
+	// Command admits this address, and changes nothing for others. Without Export, it has the
+	// placeholder EXPORT.
+	Command string    `json:"command"`
+	Times   int       `json:"times"`
+	Last    time.Time `json:"last"`
+}
+
+// The values of RefusedClient.Reason.
+const (
+	RefusedUnlisted   = "unlisted"
+	RefusedPort       = "port"
+	RefusedSecurity   = "security"
+	RefusedReadOnly   = "read-only"
+	RefusedRootSquash = "root-squash"
+)
 
 // SpaceStatus describes the space on the file system that holds the volume. The leader reports the
 // replica with the least space.

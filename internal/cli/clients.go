@@ -20,7 +20,27 @@ type volumeClient struct {
 	api.ClientStatus
 }
 
+// refusedClient is an element of the output of `holdfast clients --refused`.
+type refusedClient struct {
+	Volume string `json:"volume"`
+	api.RefusedClient
+}
+
+// printRefused explains each refusal, and how to end it.
+func printRefused(o *options, all []refusedClient) {
+	for _, c := range all {
+		where := "volume " + c.Volume
+		if c.Export != "" {
+			where = fmt.Sprintf("%s of %s (%s)", api.Printable(c.Export), where, api.Printable(c.Rule))
+		}
+		fmt.Fprintf(o.out, "\n%s %s by %s, %s, last at %s:\n  %s\n  To admit it: %s\n",
+			o.painter().paint(warn, "REFUSED"), c.Address, where, count(c.Times, "time", "times"), timeText(c.Last),
+			c.Text, api.Printable(c.Command))
+	}
+}
+
 func newClients(o *options) *cobra.Command {
+	var onlyRefused bool
 	cmd := &cobra.Command{
 		Use:   "clients [VOLUME]",
 		Short: "List clients, limit their rates, or release one that is gone",
@@ -29,9 +49,14 @@ NFSv4 client keeps its open files and locks until another client needs them, for
 
 NFSv3 clients are listed only while they hold locks, which they keep however long they are silent.
 
+Below them are the clients that an export has refused in the last hour, each with the rule and the
+command that would admit it. That includes writes that root squashing has denied. With -o json, they
+are listed only with --refused.
+
 Exit code: 0 if the clients were listed, 1 otherwise.`,
 		Example: `  holdfast clients
   holdfast clients main -o json
+  holdfast clients --refused -o json
   holdfast clients release main 10.0.0.71`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -45,6 +70,7 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 
 			var names, unknown []string
 			all := []volumeClient{}
+			refused := []refusedClient{}
 			for _, volume := range status.Volumes {
 				names = append(names, volume.Name)
 				if len(args) > 0 && args[0] != volume.Name {
@@ -55,6 +81,9 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 				}
 				for _, c := range volume.Clients {
 					all = append(all, volumeClient{Volume: volume.Name, ClientStatus: c})
+				}
+				for _, c := range volume.RefusedClients {
+					refused = append(refused, refusedClient{Volume: volume.Name, RefusedClient: c})
 				}
 			}
 			if len(args) > 0 && status.Volume(args[0]) == nil {
@@ -67,8 +96,17 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 				unanswered = fmt.Errorf("the clients of %s are unknown, because no leader has responded to node %s: "+
 					"see `holdfast status`", api.List(unknown), status.Node)
 			}
-			if unanswered != nil && len(all) == 0 {
+			if unanswered != nil && len(all)+len(refused) == 0 {
 				return unanswered
+			}
+
+			if onlyRefused {
+				err := o.print(refused, func() error {
+					o.sayf("%s in the last hour", count(len(refused), "refusal", "refusals"))
+					printRefused(o, refused)
+					return nil
+				})
+				return errors.Join(err, unanswered)
 			}
 
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
@@ -77,10 +115,14 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 				active := activeCell(c.V3, c.SilentSince)
 				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, active, c.ID}
 			})
+			if !o.json() {
+				printRefused(o, refused)
+			}
 			return errors.Join(err, unanswered)
 		},
 	}
 
+	cmd.Flags().BoolVar(&onlyRefused, "refused", false, "list only the clients that an export has refused")
 	cmd.AddCommand(newClientLimit(o), newRelease(o))
 	return cmd
 }

@@ -126,7 +126,7 @@ func TestSilentHolder(t *testing.T) {
 	}{
 		{
 			"answers", config.StorageExclusive, 10 * time.Second, time.Second, false,
-			"no available node has a higher preference",
+			"there is no reason to move it",
 		},
 		{
 			"has time left", config.StorageExclusive, 10 * time.Second, 19 * time.Second, false,

@@ -136,6 +136,10 @@ func (c *change) replaceNode(name string, replacement *Node) {
 	}
 
 	c.renameInNodeLists(name, replacement.Name)
+	if replacement.Name == name && c.state.Version >= clusterversion.FormerNodeEvents {
+		c.event(event.Node, old.Name, noVolume, "is the old node %s, and is being replaced by the new one", name)
+		return
+	}
 	c.event(event.Node, old.Name, noVolume, "is being replaced by %s", replacement.Name)
 }
 
@@ -477,10 +481,16 @@ func (c *change) forgetNode(request *ForgetNode) error {
 	}
 
 	name := node.Name
+	what := "was removed"
+	former, renamed := strings.CutSuffix(name, "-"+formatNumber(node.Number))
+	if renamed && node.ReplacedBy != 0 && c.state.Version >= clusterversion.FormerNodeEvents {
+		what = "was the old node " + former + ", and was removed now that it has been replaced"
+	}
+
 	c.addRevoked(Revocation{Node: request.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
 	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == request.Number })
 	c.state.Revision++
-	c.event(event.Node, name, noVolume, "was removed; its certificate is no longer accepted")
+	c.event(event.Node, name, noVolume, "%s; its certificate is no longer accepted", what)
 	return nil
 }
 

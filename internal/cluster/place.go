@@ -53,7 +53,10 @@ func (s *State) Place(resource *Resource, observed Observation) Placement {
 
 	name := s.NodeName(observed.Leader)
 	if best == 0 || s.rank(resource, best) >= s.rank(resource, observed.Leader) {
-		return Placement{Why: fmt.Sprintf("no available node has a higher preference than %s", name)}
+		if len(resource.Prefer) == 0 {
+			return Placement{Why: fmt.Sprintf("it stays on %s, because there is no reason to move it", name)}
+		}
+		return Placement{Why: fmt.Sprintf("no available node has a higher preference than %s (see `prefer`)", name)}
 	}
 
 	preferred := s.NodeName(best)

@@ -20,6 +20,17 @@ type UnmetSetting struct {
 	Command []string
 }
 
+// UnmetText says that a setting is not in effect.
+func UnmetText(setting string) string {
+	switch setting {
+	case SettingCopies:
+		return "it has fewer copies than configured"
+	case SettingEncryptedCopies:
+		return "it has fewer encrypted copies than configured"
+	}
+	return setting + " is not in effect"
+}
+
 // UnmetSettings lists the settings of a volume that are not in effect. It finds only the cases that
 // can be derived from the cluster state.
 func (s *State) UnmetSettings(volume *Volume) []UnmetSetting {

@@ -56,6 +56,7 @@ func (n *Node) routes() []apiserver.Route {
 			return n.state().WithoutSecrets(), nil
 		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
+		apiserver.Handle(peerapi.OpNotice, n.receiveNotice),
 		apiserver.Handle(peerapi.OpShutdown, n.shutdown.View),
 		apiserver.Handle(peerapi.OpProgress, func(context.Context, api.None) (peerapi.Progress, error) {
 			return n.cluster.Progress(), nil

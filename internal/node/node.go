@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/notify"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/web"
@@ -105,6 +106,8 @@ type Node struct {
 	ledger          *ledger.Ledger
 	cluster         *clustergroup.Member
 	outages         *outage.Recorder
+	notices         outage.Notices
+	announces       atomic.Bool // set once the node can reach the others
 	groupController *groupcontrol.Controller
 	pair            *paircontrol.Controller
 	commands        *commands.Submitter
@@ -315,6 +318,7 @@ func (n *Node) openDataDir(ctx context.Context) (*disk.Set, error) {
 		Log:      n.log,
 		Changes:  n.changes,
 		Fail:     n.fail,
+		OnLoss:   n.announceLostDisk,
 		FS:       n.tuning.FS,
 		Space:    n.tuning.Space,
 		Inodes:   n.tuning.Files,
@@ -350,6 +354,7 @@ func (n *Node) run(ctx context.Context) error {
 	n.log.Info("node started", "node", n.id.Name, "number", n.id.Node, "cluster", n.id.ClusterName,
 		"data", n.local.Data, "release", n.release)
 	n.notify(systemd.Ready)
+	n.announces.Store(true)
 
 	var failure error
 	select {
@@ -365,6 +370,9 @@ func (n *Node) run(ctx context.Context) error {
 		if errors.Is(failure, errRestart) {
 			n.handOver()
 			return shutDown(failure)
+		}
+		if cause := n.diskFault(failure); cause != "" {
+			n.announce(peerapi.Notice{Cause: cause})
 		}
 	}
 
@@ -876,11 +884,23 @@ func (n *Node) handOver() {
 	defer cancel()
 
 	var transfers sync.WaitGroup
+	var stillLeads atomic.Bool
+	cause := "node " + n.id.Name + " is stopping"
 	for _, member := range n.replicas.Members() {
-		transfers.Go(func() { member.HandOver(ctx, "node "+n.id.Name+" is stopping") })
+		transfers.Go(func() {
+			member.HandOver(ctx, cause)
+			if member.Raft().Serving() {
+				stillLeads.Store(true)
+			}
+		})
 	}
 	transfers.Go(func() { n.cluster.HandOver(ctx) })
 	transfers.Wait()
+
+	// Without a transfer, the stop would look like a crash.
+	if stillLeads.Load() {
+		n.announce(peerapi.Notice{Cause: cause})
+	}
 }
 
 // close closes the Raft groups and then the network. The node may have been opened only in part.

@@ -123,6 +123,8 @@ func (n *Node) volumeConfig(vol *cluster.Volume, home *disk.Disk) *volumeserver.
 		Dir:             home.Dir.Volume(vol.Spec.Name, vol.ID),
 		Log:             n.log,
 		Disk:            &home.Space,
+		OnFailure:       func(err error) { n.announceFailedCopy(vol.ID, err) },
+		Notices:         &n.notices,
 		Transport:       n.transport,
 		Network:         n.network,
 		Neighbors:       n.neighbors,

@@ -266,6 +266,11 @@ func (tx *Tx) call(entry *Entry) []byte {
 	tx.costs = req.Costs
 	tx.v.costs.add(tx.meta.Index, req.Costs)
 
+	denied := req.Denial.Kind != 0 || req.RefusingExport != 0
+	if denied && tx.v.onDenial != nil {
+		tx.v.onDenial(req)
+	}
+
 	records := tx.stampAuditRecords(req)
 	for i := range records {
 		if entry.CollectsRefusals && records[i].Status != nfsstatus.OK {

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -85,6 +86,8 @@ type Request struct {
 	// RefusingExport is set by a Program to an export that has refused one of its file handles,
 	// for the client's address, flavor or transport.
 	RefusingExport uint32
+	// Denial is set by a Program if an export's rules have kept the call from something else.
+	Denial Denial
 	// MountsReferral is set by the MOUNT program if it has refused a path for being a referral.
 	MountsReferral bool
 	// Metered asks a Program whose calls have several operations to add up their Costs.
@@ -94,6 +97,44 @@ type Request struct {
 	BytesRead uint32
 	// Audit is set by Volume.Read to the request's records for the audit log.
 	Audit []schema.AuditRecord
+}
+
+// Denial describes what an export's rules have kept a call from. It serves only to tell
+// administrators, and has no effect on the volume.
+type Denial struct {
+	Kind DenialKind
+	// Export is 0 if the call does not show which export its client wants.
+	Export uint32
+}
+
+// DenialKind is what a call was kept from. The zero value means nothing.
+type DenialKind uint8
+
+// The values of DenialKind.
+const (
+	DeniedEntry      DenialKind = iota + 1 // mounting or entering the export
+	DeniedChange                           // changing a read-only export
+	DeniedRootChange                       // a change by root, who is squashed
+)
+
+// NoteFailedChange sets r.Denial if the client's rule explains why a change has failed.
+func (r *Request) NoteFailedChange(export uint32, status nfsstatus.Status) {
+	forbidden := status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
+	if !forbidden && status != nfsstatus.ErrROFS {
+		return
+	}
+	rule, admitted := r.Rule(export)
+	if !admitted {
+		return
+	}
+
+	byRoot := r.Call.Auth.HasUser() && r.Call.Auth.UID == 0
+	switch {
+	case rule.ReadOnly:
+		r.Denial = Denial{Kind: DeniedChange, Export: export}
+	case forbidden && byRoot && rule.Squash != exportfs.SquashNone && rule.AnonUID != 0:
+		r.Denial = Denial{Kind: DeniedRootChange, Export: export}
+	}
 }
 
 // Cred returns the identity that the request runs as within an export: that of the caller,

@@ -51,6 +51,9 @@ type Config struct {
 	// OnAudit, if not nil, is called with the audit records of each applied call. It must not
 	// block, use the volume or retain the slice.
 	OnAudit func([]schema.AuditRecord)
+	// OnDenial, if not nil, is called with each applied call that has a Denial or a RefusingExport.
+	// The same restrictions apply.
+	OnDenial func(*Request)
 }
 
 // Volume is one replica's copy of the state machine.
@@ -69,6 +72,7 @@ type Volume struct {
 	programs []registeredProgram
 	guard    Guard // the program that is a Guard, or nil
 	onAudit  func([]schema.AuditRecord)
+	onDenial func(*Request)
 
 	checkpointedBytes atomic.Uint64 // see Footprint
 	listingsHeld      atomic.Bool   // see HoldListings
@@ -146,6 +150,7 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 		ReadAheadBytes: cfg.ReadAheadBytes,
 	}}
 	volume.onAudit = cfg.OnAudit
+	volume.onDenial = cfg.OnDenial
 	volume.Blocks = filedata.NewBlocks(&volume.base)
 	volume.Backlog = txn.NewBacklog(&volume.base)
 	volume.catalog = dataset.NewCatalog(&volume.base)

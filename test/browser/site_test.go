@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
+	"holdfast/test/hostdisk"
 )
 
 // site is a cluster of three processes in three zones.
@@ -44,7 +45,7 @@ func startSite(t *testing.T, tick string) *site {
 		t.Fatal(err)
 	}
 
-	cluster, err := demo.NewCluster(binary+".sh", dir, 3, false /* witness */)
+	cluster, err := demo.NewCluster(binary+".sh", hostdisk.TempDir(t), 3, false /* witness */)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/test/hostdisk"
 	"holdfast/test/manual"
 )
 
@@ -189,6 +190,11 @@ func (b *book) runUntil(step *manual.Step, deadline time.Time) error {
 			return fmt.Errorf("%w:\n%s", err, out)
 		}
 		out = b.hideSecrets(out)
+
+		// The pages do not show the alert about this machine's own disk, which changes the verdict.
+		if crowded, only := hostdisk.Crowded(out); crowded && (code == step.Code || (only && step.Code == 0)) {
+			return nil
+		}
 
 		expired := time.Now().After(deadline)
 		doctorHasFindings := code == 3 && strings.HasPrefix(line, "holdfast doctor")

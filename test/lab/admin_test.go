@@ -16,6 +16,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/test/hostdisk"
 	"holdfast/test/lab/work"
 )
 
@@ -23,7 +24,7 @@ import (
 func command(t *testing.T, n *Node, args ...string) string {
 	t.Helper()
 	out, err := n.Holdfast(t.Context(), args...)
-	if err != nil {
+	if _, onlyCrowded := hostdisk.Crowded(out); err != nil && !onlyCrowded {
 		t.Fatalf("on node %s: %v", n.Name, err)
 	}
 	return out

@@ -200,7 +200,9 @@ func (o *outcome) classify(writer *Writer, said []Verdict) {
 		}
 
 		servedSince := verdict.Asked.Add(-servedLimit)
-		if verdict.Code == exitDown && writer.LongestWait(servedSince, verdict.Answered) < servedLimit {
+		// A full volume is DOWN although overwrites go on.
+		saysWaiting := verdict.Code == exitDown && !strings.Contains(verdict.Text, "cannot write")
+		if saysWaiting && writer.LongestWait(servedSince, verdict.Answered) < servedLimit {
 			o.alarms = append(o.alarms, verdict)
 		}
 	}

@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster"
 )
 
 // Rule is one kind of alert.
@@ -148,6 +149,7 @@ func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) finding
 		"node":    fault.Node,
 		"peer":    fault.Peer,
 		"setting": fault.Setting,
+		"unmet":   cluster.UnmetText(fault.Setting),
 		"detail":  fault.Detail,
 		"percent": fmt.Sprint(fault.Percent),
 	}

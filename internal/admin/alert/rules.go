@@ -704,12 +704,12 @@ var rules = []Rule{
 	},
 	{
 		Code: "not-in-effect", Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultNotInEffect,
-		Text:   "$setting is not in effect$where",
+		Text:   "$unmet$where",
 		Remedy: fixCauseOfFault, NamesCause: true,
 		Detail:  "$detail",
 		Message: "X is not in effect",
 		Meaning: "the setting was accepted but cannot be applied, for example because an export's path is a " +
-			"symbolic link",
+			"symbolic link. For `copies`, the alert says that the volume has fewer copies than configured",
 		Action: "fix the reported cause, or revert the setting",
 	},
 	{

@@ -101,6 +101,10 @@ func (s *view) riskSummary(volumes []string) string {
 	ending := " or lose the latest data."
 	if s.riskyVolumesHaveTwoCopies() {
 		ending = " until a node returns."
+		diskFailed := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == "disk-failed" })
+		if diskFailed && len(s.nodesIn(api.NodeSilent)) == 0 {
+			ending = " until the disk that is out of use is back or replaced."
+		}
 	}
 
 	shutOut := slices.ContainsFunc(s.alerts, func(a api.Alert) bool {

@@ -48,6 +48,8 @@ var (
 	// OpDeliver sends a message to a channel in the node's own copy of the configuration.
 	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}",
 		right.Command, api.Report)
+	// OpNotice tells the node why the caller has stopped serving. Releases before 1.2 lack it.
+	OpNotice = api.Declare[Notice, api.None]("POST "+Prefix+"/notices", right.Command)
 	// OpCheckRepository tries out a backup job's repository.
 	OpCheckRepository = api.Declare[api.RepositoryCheck, api.None]("POST "+Prefix+"/repository", right.Command)
 )
@@ -98,6 +100,12 @@ var (
 	// OpReturn makes a node that is shut out fetch new keys.
 	OpReturn = api.Declare[ReturnRequest, api.None]("POST "+Prefix+"/keys/return", right.Local)
 )
+
+// Notice holds the options of OpNotice.
+type Notice struct {
+	Volume uint32 `json:"volume,omitzero"` // 0 if any volume may be affected
+	Cause  string `json:"cause"`
+}
 
 // ReturnRequest has a token from api.OpReadmit, and the address of the node that has issued it.
 type ReturnRequest struct {

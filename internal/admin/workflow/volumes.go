@@ -176,7 +176,7 @@ func (w Volumes) unmetSettings(ctx context.Context, name string) []string {
 
 	var warnings []string
 	for _, unmet := range state.UnmetSettings(volume) {
-		warning := fmt.Sprintf("volume %s: %s is not in effect: %s", name, unmet.Setting, unmet.Why)
+		warning := fmt.Sprintf("volume %s: %s: %s", name, cluster.UnmetText(unmet.Setting), unmet.Why)
 		warnings = append(warnings, warning)
 	}
 	return warnings
@@ -575,7 +575,7 @@ func (w Volumes) commit(
 		for _, fault := range live.Faults {
 			if fault.Kind == api.FaultNotInEffect && fault.Node == "" {
 				change.Warnings = append(change.Warnings,
-					fmt.Sprintf("volume %s: %s is not in effect: %s", live.Name, fault.Setting, fault.Detail))
+					fmt.Sprintf("volume %s: %s: %s", live.Name, cluster.UnmetText(fault.Setting), fault.Detail))
 			}
 		}
 	}

@@ -168,3 +168,6 @@ const LockedBackupKeys = release12
 // ResumedMoves lets a replica record its changes for a move to another disk. Earlier releases would
 // not keep that record up to date.
 const ResumedMoves = release12
+
+// FormerNodeEvents makes the events about a replaced node say which node it was.
+const FormerNodeEvents = release12

@@ -20,11 +20,12 @@ const (
 	Client  Kind = "client"  // concerns a volume's clients
 	Data    Kind = "data"    // a user took, deleted or restored a snapshot, or deleted files
 	Refused Kind = "refused" // a lock stopped a user's command
+	Access  Kind = "access"  // an export's rules refused a client
 	Alert   Kind = "alert"   // an alert was raised or cleared
 )
 
 // Kinds lists the kinds of event.
-var Kinds = []Kind{Config, Node, Move, Member, Cluster, Client, Data, Refused, Alert}
+var Kinds = []Kind{Config, Node, Move, Member, Cluster, Client, Data, Refused, Access, Alert}
 
 // Event records an occurrence and its reason for administrators.
 type Event struct {

@@ -140,6 +140,18 @@ func (t *Table) ClientList(path string) []string {
 	return list
 }
 
+// Entry returns the entry of an export's client list that applies to an address, or nil.
+func (t *Table) Entry(export *exportfs.Export, addr netip.Addr) *exportfs.Client {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	info := t.names.client(exportfs.Canonical(addr))
+	if i := match(export, &info); i >= 0 {
+		return &export.Clients[i]
+	}
+	return nil
+}
+
 // Rules returns one rule for each export that the client at addr may use from a port below 1024,
 // sorted by export. It never blocks. The caller must not modify the result.
 func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).reservedPort }

@@ -135,6 +135,8 @@ type Config struct {
 	MinPackBytes uint32
 	// OnRefusal, if set, is called for each client that is refused a mount or all access.
 	OnRefusal func(Refusal)
+	// OnDenial, if set, is like volume.Config.OnDenial for the requests that are not logged.
+	OnDenial func(*volume.Request)
 	// OnAudit, if set, receives the audit records of requests that are not logged.
 	OnAudit func([]schema.AuditRecord)
 	// RefusedOften, if set, decides volume.Entry.CollectsRefusals. It must be cheap.
@@ -457,6 +459,8 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	admitted := len(req.Rules) > 0 || allowedWithoutExport(&req.Call)
 	if !admitted {
 		g.reportRefusal(Refusal{Client: req.Client})
+		req.Denial.Kind = volume.DeniedEntry
+		g.reportDenial(req)
 		return encodeRejection(&rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak}), nil
 	}
 
@@ -591,6 +595,13 @@ func union(known, named []uint32) []uint32 {
 // all their other calls are refused before they are decoded, logged or cached.
 func allowedWithoutExport(call *rpc.Call) bool {
 	return call.Proc == procNull || call.Prog == rpc.ProgMount
+}
+
+func (g *Gateway) reportDenial(req *Request) {
+	// The other programs follow a mount, or ask on behalf of a user who has none.
+	if g.cfg.OnDenial != nil && (req.isNFS() || req.Call.Prog == rpc.ProgMount) {
+		g.cfg.OnDenial(&req.Request)
+	}
 }
 
 func (g *Gateway) reportRefusal(refusal Refusal) {
@@ -766,6 +777,9 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 		g.cfg.OnAudit(req.Audit)
 	}
 
+	if req.Denial.Kind != 0 || req.RefusingExport != noExport {
+		g.reportDenial(req)
+	}
 	if req.RefusingExport != noExport {
 		// If the export lists the client, only the call's flavor or transport is wrong.
 		rule, listed := req.ListedRule(req.RefusingExport)

@@ -168,6 +168,7 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		rule, protected := req.EffectiveRule(listed)
 		revealsNames := !protected && below != ""
 		if !ok || revealsNames {
+			req.Denial = volume.Denial{Kind: volume.DeniedEntry, Export: export.ID}
 			if audited := tx.AuditsRefusal(export.ID, nfsstatus.ErrAccess); audited {
 				root := schema.Handle{Export: export.ID, Ino: export.Root}
 				tx.NoteRefusal("mount", nfsstatus.ErrAccess, root, nil /* name */)

@@ -157,11 +157,14 @@ func (c *call) refuse(export uint32) status {
 }
 
 // noteRefusal adds a failed call to the audit log, if the export's audit settings ask for failures
-// with this status.
-func (c *call) noteRefusal(refusal nfsstatus.Status) {
+// with this status. mutates says whether the call was to change something.
+func (c *call) noteRefusal(refusal nfsstatus.Status, mutates bool) {
 	// The procedure has consumed the arguments, so they are decoded again.
 	c.args.Reset(c.req.Call.Args)
 	handle := c.decodeHandle()
+	if mutates {
+		c.req.NoteFailedChange(volume.TargetOf(handle).Export, refusal)
+	}
 	if !c.tx.AuditsRefusal(volume.TargetOf(handle).Export, refusal) {
 		return
 	}

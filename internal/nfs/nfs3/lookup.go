@@ -3,6 +3,7 @@ package nfs3
 import (
 	"errors"
 
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
@@ -36,6 +37,7 @@ func (c *call) lookup() bool {
 	if separateExport {
 		// An export's rules apply however it was reached.
 		if _, usable := c.req.Rule(export.ID); !usable {
+			c.req.Denial = volume.Denial{Kind: volume.DeniedEntry, Export: export.ID}
 			return c.fail(stAccess, &dir)
 		}
 		found.handle.Export = export.ID

@@ -287,7 +287,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 	results := reply.Bytes()[start:]
 	if wellFormed && len(results) >= statusBytes {
 		if errno := nfsstatus.Status(binary.BigEndian.Uint32(results)); errno != nfsstatus.OK {
-			current.noteRefusal(errno)
+			current.noteRefusal(errno, proc.mutates)
 		}
 	}
 

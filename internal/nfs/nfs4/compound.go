@@ -364,6 +364,7 @@ func (c *compound) noteRefusal(op uint32, info *opInfo, status nfsstatus.Status)
 		}
 	}
 
+	c.noteDenial(op, info, status)
 	if c.tx.AuditsRefusal(handle.Export, status) {
 		c.tx.NoteRefusal(strings.ToLower(info.name), status, handle, name)
 	}

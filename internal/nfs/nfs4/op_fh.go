@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
@@ -117,7 +118,13 @@ func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
 	if status != nfsstatus.OK {
 		return filehandle{}, status
 	}
-	return c.childHandle(inode, c.cur.rule)
+
+	fh, status := c.childHandle(inode, c.cur.rule)
+	if status == nfsstatus.ErrAccess {
+		inner, _ := c.tx.Handles().Inner(inode.Ino)
+		c.req.Denial = volume.Denial{Kind: volume.DeniedEntry, Export: inner.ID}
+	}
+	return fh, status
 }
 
 // entry looks up a name in the current directory, which must not be a pseudo node.

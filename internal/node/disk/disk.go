@@ -321,6 +321,7 @@ func (d *Disk) Fail(cause error) {
 	if first {
 		d.Dir.Log.Error("this disk has failed, and its copies are stopping; see `holdfast node disk --help`",
 			"err", cause)
+		d.reportLoss(true /* failed */)
 		d.changed()
 	}
 }
@@ -341,8 +342,15 @@ func (d *Disk) lose(ended *tenure, why error) {
 
 	if current && !d.retired {
 		d.Dir.Log.Error("this disk is gone, and its copies are stopping until it is back", "err", why)
+		d.reportLoss(false /* failed */)
 	}
 	d.changed()
+}
+
+func (d *Disk) reportLoss(failed bool) {
+	if onLoss := d.set.cfg.OnLoss; onLoss != nil {
+		onLoss(failed)
+	}
 }
 
 // endTenureLocked takes the disk out of use if it is in use, and records the reason in any case.

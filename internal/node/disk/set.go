@@ -26,6 +26,9 @@ type Config struct {
 	Changes *wait.Changes
 	// Fail stops the node. It must not block.
 	Fail func(error)
+	// OnLoss, if set, is called when a named disk has failed, or else has vanished, while it was in
+	// use. It must not block.
+	OnLoss func(failed bool)
 
 	// The remaining fields are for tests, and may be zero.
 

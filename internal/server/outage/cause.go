@@ -84,6 +84,17 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 	return report
 }
 
+// Unexplained reports whether the former leader has left without saying why, so that Describe knows
+// only the symptom.
+func Unexplained(succession *core.Succession) bool {
+	return succession.From != 0 && !succession.HandedOver && succession.DiskHungNS == 0
+}
+
+// Explained returns the cause of an unexplained change of leader, given the former leader's notice.
+func Explained(succession *core.Succession, notice string) string {
+	return notice + electionDelay(succession)
+}
+
 // electionDelay returns a clause for the cause of an outage that the leader's failure alone does
 // not explain, as when a second node was down too. It returns "" after a prompt election.
 func electionDelay(succession *core.Succession) string {

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/server/denial"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
@@ -25,6 +26,9 @@ type access struct {
 	groups      *idmap.Table
 	refusals    mountRefusals
 	credentials credentialUse
+	denials     denial.Log
+	// recordsDenials is positive while this node leads.
+	recordsDenials atomic.Int32
 	// readOnly maps an export's ID to whether no client may change its files.
 	readOnly atomic.Pointer[map[uint32]bool]
 	// opensAudited holds the IDs of the exports whose opens the audit log records.

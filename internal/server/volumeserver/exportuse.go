@@ -95,6 +95,19 @@ func (u *exportUses) note(req *request, succeeded bool) {
 	u.latest.Store(known)
 }
 
+// any reports whether one of the recorded uses matches.
+func (u *exportUses) any(matches func(exportUse) bool) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	for use := range u.all {
+		if matches(use) {
+			return true
+		}
+	}
+	return false
+}
+
 // rememberRules keeps the rules of the connected clients, before the exports change.
 func (s *Server) rememberRules() {
 	table := s.access.exports

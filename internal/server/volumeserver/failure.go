@@ -124,9 +124,12 @@ func (q *requests) checkDisk() error {
 
 // failureHandler returns the function to call when the server's replica fails. That function
 // notifies the owner and also releases the clients itself, because the owner may be busy.
-func (s *Server) failureHandler(notify func(error)) func(error) {
+func (s *Server) failureHandler(cfg *Config) func(error) {
 	return func(err error) {
-		notify(err)
+		if cfg.OnFailure != nil {
+			cfg.OnFailure(err)
+		}
+		cfg.Fail(err)
 		s.host.Run(func(context.Context) { s.Leave() })
 	}
 }

@@ -41,6 +41,7 @@ import (
 	"holdfast/internal/server/feature"
 	"holdfast/internal/server/keyring"
 	"holdfast/internal/server/monitor"
+	"holdfast/internal/server/outage"
 	"holdfast/internal/storage/store"
 )
 
@@ -90,6 +91,11 @@ type Config struct {
 	Fail func(error)
 
 	// The remaining fields do not apply to witnesses.
+
+	// OnFailure, if set, is called before Fail, and must not block either.
+	OnFailure func(error)
+	// Notices, if set, explains why former leaders have stopped.
+	Notices *outage.Notices
 
 	Network   *address.Host
 	Neighbors *monitor.Neighbors

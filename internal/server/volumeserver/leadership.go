@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/server/outage"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 )
@@ -41,9 +42,11 @@ type leadership struct {
 	lockers          *lockers
 	reconciler       *reconciler
 	phases           *wait.Changes
-	addressPublished func() bool // Server.addressPublished
-	reopened         bool        // the replica existed before this server opened it
-	frontMu          wait.Mutex  // serializes newNFS4Leader, which may wait for the disk and so cannot hold mu
+	addressPublished func() bool           // Server.addressPublished
+	watchDenials     func(context.Context) // Server.watchDenials
+	notices          *outage.Notices       // may be nil
+	reopened         bool                  // the replica existed before this server opened it
+	frontMu          wait.Mutex            // serializes newNFS4Leader, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
@@ -230,6 +233,7 @@ func (ld *leadership) startServing(leading *tenure, front *nfs4.Leader) {
 	ld.work.Go(func() { front.Run(leading.ctx) })
 	ld.work.Go(func() { front.WatchLockOffers(leading.ctx, ld.gate.CommandNFS4) })
 	ld.conns.activity.begin()
+	ld.watchDenials(leading.ctx)
 
 	// The inheritance is the clients that the volume has taken over from another NFS server.
 	ld.inheritance.begin()

@@ -125,7 +125,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		metrics:       cfg.Metrics,
 		volumeMetrics: cfg.Metrics.RegisterVolume(name),
 	}
-	fail := server.failureHandler(cfg.Fail)
+	fail := server.failureHandler(cfg)
 	server.fullDisk = &fullDisk{
 		data:     capacity.NewWaiter(ctx, cfg.Disk, fail),
 		metadata: capacity.NewWaiter(ctx, cfg.parts().Metadata(), fail),
@@ -199,6 +199,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 			ReadAheadBytes: plan.PerVolume(store.DefaultWindowBytes, cfg.Volumes),
 			OnIO:           s.countData,
 			OnAudit:        s.features.appliedRecords,
+			OnDenial:       s.access.noteDenial,
 		},
 	})
 	if err != nil {
@@ -262,6 +263,7 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 		LookUpOwner:     s.access.groups.Owner,
 		Budget:          s.space.budget,
 		OnRefusal:       s.access.noteRefusal,
+		OnDenial:        s.access.noteDenial,
 		OnAudit:         s.features.unloggedRecords,
 		RefusedOften:    s.features.refusedOften,
 	})
@@ -531,6 +533,8 @@ func (s *Server) connectLeadership(cfg *Config, programs []volume.Program) {
 		listeners:        s.listeners,
 		conns:            s.conns,
 		lockers:          newLockers(s.environment, s.volume, s.replica, s.gate, programs),
+		watchDenials:     s.watchDenials,
+		notices:          cfg.Notices,
 		reconciler:       s.reconciler,
 		phases:           s.requests.phases,
 		addressPublished: s.addressPublished,

@@ -107,6 +107,7 @@ func (s *Server) DescribeClients(status *api.VolumeStatus, brief bool) {
 
 	status.Clients = clients.sharedList.get(s.host, clients.list)
 	status.ClientCount = len(status.Clients)
+	status.RefusedClients = s.refusedClients(0 /* minAge */)
 }
 
 // storageFaults reports whether this replica is out of space or damaged.

@@ -72,7 +72,16 @@ func (ld *leadership) newTracker(leading *tenure) *outage.Tracker {
 
 // track completes the report of a takeover.
 func (ld *leadership) track(leading *tenure, tracker *outage.Tracker) {
-	tracker.Run(leading.ctx, ld.available, ld.host.Report)
+	tracker.Run(leading.ctx, ld.available, func(report cluster.Report) {
+		// The former leader's notice may arrive after the election.
+		succession := leading.succession
+		if ld.notices != nil && outage.Unexplained(succession) {
+			if notice := ld.notices.Cause(succession.From.Node(), ld.number, report.Time); notice != "" {
+				report.Cause = outage.Explained(succession, notice)
+			}
+		}
+		ld.host.Report(report)
+	})
 	ld.conns.tracker.CompareAndSwap(tracker, nil) // the next term may have stored its own
 }
 

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/server/keyring"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -168,6 +169,8 @@ func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 	if !t.access.mayAdmit(client.Addr()) {
 		t.access.credentials.noteRefusal(client.Addr(), unlistedReason, false /* routine */)
 		t.access.refusals.logUnlisted(t.log, client)
+		probe := volume.Request{Client: client, Denial: volume.Denial{Kind: volume.DeniedEntry}}
+		t.access.noteDenial(&probe)
 		return nil // a handshake costs far more than the client's AUTH_TLS probe
 	}
 

@@ -66,7 +66,7 @@ func TestRequiredEncryption(t *testing.T) {
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		copies(map[string]string{"a": "yes", "b": "declared"})
 		c.AwaitAlertAndVerdict("not-in-effect",
-			"the number of encrypted copies is not in effect: the data directory of node c")
+			"it has fewer encrypted copies than configured: the data directory of node c")
 
 		repository, _ := c.BackUpCopy(onLUKS, "v", api.CopyBackupRequest{})
 		putOnLUKS(t, last)

@@ -19,6 +19,30 @@ function activityOf({ silent_since, v3 }) {
 
 const activityWord = (client) => (client.silent_since ? "silent" : "active");
 
+function RefusedClients({ volumes, only }) {
+  const rows = volumes.flatMap(({ name, refused_clients = [] }) =>
+    refused_clients.map((client) => ({ ...client, volume: name })),
+  );
+  const why = ({ text, command }) => html`<div>${text}</div><div>To admit it: <code>${command}</code></div>`;
+  const columns = [
+    { heading: "Address", kind: "nowrap", cell: (client) => client.address },
+    !only && volumeColumn,
+    { heading: "Export", cell: (client) => html`<${Name} text=${client.export ?? "unknown"} />` },
+    { heading: "Rule", cell: (client) => html`<${Name} text=${client.rule} />` },
+    { heading: "Why", cell: why },
+    { heading: "Last refused", kind: "nowrap", cell: (client) => time(client.last) },
+  ];
+  return (
+    rows.length > 0 &&
+    html`
+      <${Section} title="Refused clients" about="The exports' rules have refused these in the last hour.">
+        <${Table} label="List of refused clients" columns=${columns} rows=${rows} first=${10}
+          id=${(client) => `${client.command} ${client.text}`} />
+      <//>
+    `
+  );
+}
+
 export function Clients({ volume: only }) {
   const search = useParameter("q");
   const poll = usePoll(op.Status.url(), { every: 10 });
@@ -50,6 +74,7 @@ export function Clients({ volume: only }) {
       advice="Each export shows the command that mounts it." />
   `;
   return html`
+    <${RefusedClients} volumes=${volumes} only=${only} />
     <${Section} title=${poll.data ? count(rows.length, "client") : "Clients"}
       about="NFSv3 clients are listed only while they hold locks."
       tools=${html`<${Search} label="Find a client" ...${search} />`}>

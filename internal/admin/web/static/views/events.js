@@ -75,6 +75,7 @@ const kinds = [
   ["node", "Nodes"],
   ["member", "Copies"],
   ["client", "Clients"],
+  ["access", "Refused clients"],
   ["refused", "Refusals"],
   ["cluster", "The cluster"],
 ];
