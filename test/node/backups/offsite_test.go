@@ -26,8 +26,8 @@ import (
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
-	"holdfast/test/miniotest"
 	"holdfast/test/nodetest"
+	"holdfast/test/s3test"
 	"holdfast/test/seed"
 )
 
@@ -37,7 +37,7 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 	secrets := func(c *nodetest.Cluster) *nodetest.Cluster {
 		c.PutSecret("key", strings.Repeat("k", 32))
 		c.PutSecret("wrong", strings.Repeat("w", 32))
-		c.PutSecret("s3", miniotest.Credentials)
+		c.PutSecret("s3", s3test.Credentials)
 		return c
 	}
 

@@ -11,15 +11,16 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/test/miniotest"
 	"holdfast/test/nodetest"
+	"holdfast/test/s3test"
 	"holdfast/test/seed"
 )
 
-func TestBackupJobInS3(t *testing.T) {
-	server := miniotest.Start(t)
+func TestBackupJobInS3(t *testing.T) { s3test.Each(t, testBackupJobInS3) }
+
+func testBackupJobInS3(t *testing.T, server *s3test.Server) {
 	where := config.Repository{
-		Location:        "s3://" + miniotest.Bucket + "/v",
+		Location:        "s3://" + s3test.Bucket + "/v",
 		Endpoint:        server.Endpoint,
 		CredentialsFile: "s3",
 	}
@@ -30,7 +31,7 @@ func TestBackupJobInS3(t *testing.T) {
 }
 
 func TestBackupJobWithObjectLock(t *testing.T) {
-	server := miniotest.Start(t)
+	server := s3test.Start(t, s3test.MinIO)
 	server.MakeLockedBucket("locked", minio.Governance)
 	where := config.Repository{Location: "s3://locked/v", Endpoint: server.Endpoint, CredentialsFile: "s3"}
 	testBackupJob(t, where, func() func() {
@@ -42,12 +43,12 @@ func TestBackupJobWithObjectLock(t *testing.T) {
 // TestRansomware destroys what it can of a locked bucket with the cluster's own access key, and
 // restores the backups in a new cluster.
 func TestRansomware(t *testing.T) {
-	server := miniotest.Start(t)
+	server := s3test.Start(t, s3test.MinIO)
 	server.MakeLockedBucket("locked", minio.Compliance)
 	newCluster := func(beside *nodetest.Cluster) *nodetest.Cluster {
 		c := nodetest.NewSite(t, nodetest.OneDataNode, beside)
 		c.PutSecret("key", strings.Repeat("k", 32))
-		c.PutSecret("s3", miniotest.Credentials)
+		c.PutSecret("s3", s3test.Credentials)
 		return c
 	}
 
@@ -79,7 +80,7 @@ func TestRansomware(t *testing.T) {
 	}
 
 	unlocked := where
-	unlocked.Location = "s3://" + miniotest.Bucket + "/v"
+	unlocked.Location = "s3://" + s3test.Bucket + "/v"
 	nodetest.WantRefusal(t, "a bucket without locks", setJob(unlocked, 2*time.Hour), "has no default retention")
 
 	// The first lock is shorter than the bucket's. The second must reach the packs of the first
@@ -155,12 +156,12 @@ func TestRansomware(t *testing.T) {
 
 // TestChangeBackupKeyInLockedBucket also reads the bucket as it was before the change.
 func TestChangeBackupKeyInLockedBucket(t *testing.T) {
-	server := miniotest.Start(t)
+	server := s3test.Start(t, s3test.MinIO)
 	server.MakeLockedBucket("locked", minio.Compliance)
 	c := nodetest.NewSite(t, nodetest.OneDataNode, nil)
 	c.PutSecret("old", strings.Repeat("o", 32))
 	c.PutSecret("new", strings.Repeat("n", 32))
-	c.PutSecret("s3", miniotest.Credentials)
+	c.PutSecret("s3", s3test.Credentials)
 	ctx := c.Context()
 	admin := c.Leader().API()
 
