@@ -4,9 +4,8 @@ package packaging
 
 import "testing"
 
-// disksScript changes the disks of the packaged service while it runs. systemd has made the disks
-// that were mounted before its start read-only for it.
-const disksScript = guestPrelude + `
+// disksScript changes the disks of the packaged service while it runs.
+const disksScript = `
 modprobe -a loop nfsv4
 plug() { mkdir -p /srv/$1; rm -f /root/$1.img; mkfs.ext4 -q /root/$1.img 900M; mount -o loop /root/$1.img /srv/$1; }
 move() { holdfast volume set main --disk "$1" && echo "$1" >>/mnt/diary; }
@@ -56,11 +55,24 @@ journalctl --no-pager --output cat --unit holdfast
 systemctl poweroff --force --force
 `
 
+// strictSandbox makes the disks that are mounted before the service starts read-only for it.
+const strictSandbox = `
+mkdir -p /run/systemd/system/holdfast.service.d
+printf '[Service]\nProtectSystem=strict\n' >/run/systemd/system/holdfast.service.d/strict.conf
+systemctl daemon-reload
+`
+
 func TestDisksWithoutRestart(t *testing.T) {
-	findings(t, newGuest(t, "nfsv4", "loop"), disksScript, map[string]string{
+	t.Run("packaged", func(t *testing.T) { testDisks(t, "" /* setUp */, "0") })
+	t.Run("strict", func(t *testing.T) { testDisks(t, strictSandbox, "2") })
+}
+
+// testDisks runs disksScript after setUp. readOnly is how many of two other places must stay so.
+func testDisks(t *testing.T, setUp, readOnly string) {
+	findings(t, newGuest(t, "nfsv4", "loop"), guestPrelude+setUp+disksScript, map[string]string{
 		"offered":        "writable",
 		"not mounted":    "1",
-		"still confined": "2",
+		"still confined": readOnly,
 		"replaced":       "/srv/shared-disk/part/disk.id",
 		"disks in use":   "1",
 		"same process":   "yes",

@@ -97,6 +97,10 @@ const (
 	// FaultNotInEffect means that Setting was accepted but is not in effect. Detail is the reason.
 	// Node is empty if the cause is not specific to a node.
 	FaultNotInEffect FaultKind = "not-in-effect"
+	// FaultBackupUnready means that the node could not run the backup job in Setting, and
+	// FaultMirrorUnready the same for the mirror of the export in Setting. Detail is the reason.
+	FaultBackupUnready FaultKind = "backup-unready"
+	FaultMirrorUnready FaultKind = "mirror-unready"
 	// FaultNotify means that the node keeps failing to deliver to the channel in Setting. Detail is
 	// the reason.
 	FaultNotify FaultKind = "notify-failed"

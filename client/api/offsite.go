@@ -265,6 +265,10 @@ type RepositoryCheck struct {
 	TakeOver bool `json:"take_over,omitempty"`
 	// Confirm accepts that existing backups expire.
 	Confirm bool `json:"confirm,omitempty"`
+	// Create, with First, creates a missing directory where that is safe. Abandon, with Remove,
+	// deletes it again.
+	Create  bool `json:"create,omitempty"`
+	Abandon bool `json:"abandon,omitempty"`
 }
 
 // MirrorAction is an operation on a mirror.

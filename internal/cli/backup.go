@@ -61,11 +61,12 @@ func newBackupSet(o *options) *cobra.Command {
 		Short:      "Add or change a backup job",
 		Long: `Add a backup job, or change only the settings given as flags. The first backup starts at once.
 
-A directory must exist on all data nodes, be the same storage on each, and be writable by the node.
+A directory must be the same storage on all data nodes. If you run the command as root on a node, it
+creates the directory, or gives an empty one to the node's user.
 Keep a copy of the key outside the cluster: without it, the backups cannot be read.
 
-Every node of the volume first tries out a new location, key or access key. To replace the key of
-existing backups, use ` + "`holdfast backup change-key`" + `.
+Every node of the volume first tries out a new location, key or access key with a small backup. To
+replace the key of existing backups, use ` + "`holdfast backup change-key`" + `.
 
 --take-over continues the repository of a volume or cluster that is permanently gone. Restore the files
 first. The job keeps to its schedule from the newest backup there. The existing backups expire under
@@ -122,7 +123,12 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				}
 				return conn.UpdateVolume(ctx, volume, request)
 			}
-			change, err := o.updateVolume(cmd, volume, update)
+
+			var change api.Change
+			err := o.machine.withBackupDir(cmd.Context(), &given.Repository, func() (err error) {
+				change, err = o.updateVolume(cmd, volume, update)
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -196,7 +202,7 @@ func newBackupRun(o *options) *cobra.Command {
 backup continues.
 
 With --repository, no job is needed: the node that you ask writes a full backup of its copy, until the
-command ends. A directory must exist on that node, and be writable by it. Such backups never expire.
+command ends. A directory is prepared as for a job, on that node only. Such backups never expire.
 Unreadable blocks are left out, and the exit code is then 1.
 
 --as-is needs neither a leader nor free space on the data disk, and does not change the copy. That may
@@ -226,7 +232,11 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 				b, err := c.RunBackup(ctx, args[0], api.BackupRequest{Job: optionalArg(args, 1), Full: full})
 				return api.CopyBackup{Backup: b}, err
 			}
-			backup, err := askSaying(cmd, o, "backing up volume "+args[0], run)
+			var backup api.CopyBackup
+			err := o.machine.withBackupDir(cmd.Context(), &request.Repository, func() (err error) {
+				backup, err = askSaying(cmd, o, "backing up volume "+args[0], run)
+				return err
+			})
 			if err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client/api"
+	"holdfast/internal/backup/bucket"
+	"holdfast/internal/backup/directory"
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/cluster/config"
@@ -88,4 +91,61 @@ func (m *machine) verifyRepository(cmd *cobra.Command, from api.BackupSource) (a
 		return offsite.Verify(ctx, repo, from.Backup, say)
 	}
 	return readRepository(cmd, m.o, from.Repository, verify)
+}
+
+// prepareTimeout is how long withBackupDir waits for a directory's server.
+const prepareTimeout = 20 * time.Second
+
+// withBackupDir calls attempt, which has a node write to a repository. If that fails, it does for
+// the repository's directory what needs root, which the node is not, and tries again. If that is
+// impossible or does not help, nothing is changed, and the node's error says what to do.
+func (m *machine) withBackupDir(ctx context.Context, where *config.Repository, attempt func() error) error {
+	err := attempt()
+	isLocalRoot := m.o.remoteNode == "" && os.Geteuid() == 0
+	if err == nil || !isLocalRoot || where.IsS3() || where.Validate() != nil {
+		return err
+	}
+
+	data, statErr := os.Stat(m.o.dataDir())
+	if statErr != nil {
+		return err
+	}
+	node := directory.Here("" /* node */)
+	node.UID, _, _ = ownerOf(data)
+
+	var done *directory.Preparation
+	dir := filepath.Clean(where.Location)
+	prepare := func() {
+		// Prepare refuses a path with any symbolic link that is left.
+		existing, rest := node.Split(dir)
+		if trusted, err := resolveSafely(existing, node.UID); err == nil {
+			dir = filepath.Join(trusted, rest)
+		}
+		done = node.Prepare(dir)
+	}
+	if !runsInTime(ctx, where.Location, prepare) || !done.Changed() {
+		return err
+	}
+
+	if err := attempt(); err != nil {
+		runsInTime(context.WithoutCancel(ctx), where.Location, done.Undo)
+		return err
+	}
+	if node.OnSystemDisk(dir) {
+		fmt.Fprintf(m.o.errOut, "warning: %s is on this machine's system disk, so its backups would be lost "+
+			"with the machine\n", dir)
+	}
+	return nil
+}
+
+// runsInTime calls work, which uses dir, and reports whether it has returned within prepareTimeout.
+func runsInTime(ctx context.Context, dir string, work func()) bool {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+
+	err := bucket.Dir(dir).Do(ctx, func() error {
+		work()
+		return nil
+	})
+	return err == nil
 }

@@ -36,4 +36,8 @@ func (*machine) verifyRepository(*cobra.Command, api.BackupSource) (api.Verifica
 	return api.Verification{}, errNeedsLinux
 }
 
+func (*machine) withBackupDir(_ context.Context, _ *config.Repository, attempt func() error) error {
+	return attempt()
+}
+
 func (*machine) setPeers(context.Context, []string) error { return errNeedsLinux }

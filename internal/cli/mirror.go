@@ -81,7 +81,7 @@ reversed. The receiving cluster issues the certificate, with ` + "`holdfast cert
 
 Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 otherwise.`,
 		Example: "  holdfast mirror set main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem " +
-			"--accept lyon --every 1m",
+			"--accept lyon --every 1m --rate 2MiB",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -24,6 +24,7 @@ import (
 const dropInDir = "/etc/systemd/system/" + unit + ".d"
 
 // hiddenDirs are the directories that the unit hides from the node, or that must stay read-only.
+// The unit of release 1.1, to which a node may return, also hides /home.
 var hiddenDirs = []string{"/home", "/root", "/run/user", "/tmp", "/var/tmp", "/etc", "/proc", "/sys"}
 
 func isWithin(path, dir string) bool { return strings.HasPrefix(path+"/", filepath.Clean(dir)+"/") }

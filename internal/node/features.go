@@ -34,3 +34,13 @@ func (n *Node) newBackupStorage() *backupstorage.Storage {
 		Log:          n.log,
 	})
 }
+
+func (n *Node) newJobReadiness() *offsite.Readiness {
+	return &offsite.Readiness{
+		Host:    n.offsite,
+		Node:    n.id.Node,
+		State:   n.state,
+		Changes: n.cluster.Changes,
+		Status:  n.clusterStatus,
+	}
+}

@@ -129,6 +129,7 @@ type Node struct {
 	newAddresses    *readdress.Finder
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
+	jobReadiness    *offsite.Readiness
 	secrets         secretstore.Store
 	features        []feature.Plugin
 	leaders         *leader.Router
@@ -271,6 +272,7 @@ func runOnce(
 	case err != nil:
 		return err
 	}
+	node.offsite.Node = node.id.Name
 
 	if node.disks, err = node.openDataDir(ctx); err != nil {
 		return err
@@ -508,6 +510,7 @@ func (n *Node) open() error {
 	n.ticks.Together = n.transport.Together
 	n.ticks.Before = n.tuning.BeforeTick
 
+	n.jobReadiness = n.newJobReadiness()
 	n.status = n.newCollector()
 
 	n.relayed, err = n.cluster.RelayedTransport(n.mux.Listener(link.ProtoRelayedRaft), n.dialRelayed)
@@ -785,6 +788,7 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { n.alerts.RecordDeliveries(n.ctx) })
 	n.work.Go(n.watchFile)
 	n.work.Go(func() { n.abandoned.Run(n.ctx) })
+	n.work.Go(func() { n.jobReadiness.Run(n.ctx) })
 	n.work.Go(func() { n.newAddresses.Run(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })

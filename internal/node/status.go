@@ -63,6 +63,7 @@ func (n *Node) newCollector() *nodestatus.Collector {
 		Jobs:         n.jobGuard,
 		Problems:     n.problems,
 		Portmap:      n.portmap,
+		JobFaults:    n.jobReadiness.Faults,
 		PageURL:      n.page.URL,
 	})
 }

@@ -92,6 +92,29 @@ func (t *turn) setRetention(v *volume, keep int) reply {
 	})
 }
 
+// lostRepository takes a job's directory away between two backups, and brings it back.
+func lostRepository(t *turn) {
+	v := t.volumes[0]
+	t.addJob(v, 1)
+	t.onVolume(v, "backup", "set", v.name, jobName, "--rate", "1MiB")
+	t.backUp(v)
+	t.sleep(time.Minute)
+
+	t.say("# the directory of the backups disappears")
+	t.site.Must(os.Rename(v.job.repository, v.job.repository+".away"))
+	t.sleep(6 * time.Minute)
+	status, err := t.status(t.someDataNode())
+	if err != nil || !slices.ContainsFunc(status.Alerts, func(a api.Alert) bool { return a.Code == "job-unready" }) {
+		t.fail(ruleStatus, "no node can run the backup job, but the status says %v (%v)", status.Verdict, err)
+	}
+
+	t.say("# the administrator mounts it again")
+	t.site.Must(os.Rename(v.job.repository+".away", v.job.repository))
+	t.sleep(time.Minute)
+	t.awaitOK()
+	t.backUp(v)
+}
+
 func hasJob(v *volume) bool { return v.job != nil }
 
 func runBackup(t *turn) {

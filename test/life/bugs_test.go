@@ -30,6 +30,9 @@ var bugs = map[string][]edit{
 		},
 		returning("internal/server/volumeserver/settings.go", "confirm(ctx context.Context) error {", "nil"),
 	},
+	"jobs are not checked": {
+		returning("internal/backup/offsite/readiness.go", "check(ctx context.Context) error {", "nil"),
+	},
 	"unconfirmed requests": {
 		returning("internal/node/confirm/confirm.go", "w http.ResponseWriter, r *http.Request) error {", "nil"),
 		returning("internal/cluster/credential.go", "Check(s *State) error {", "nil"),

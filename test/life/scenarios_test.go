@@ -54,6 +54,7 @@ var scenarios = []scenario{
 	{"failover after a hiccup", threeNodes, pulledCable, "one deposition is a pattern", ruleWait},
 	{"overwrite at the size limit", oneNode, reachLimit, "overwrites count as growth", ruleData},
 	{"hung disk", oneWithDrives, changeBesideHungDrive, "one loop for all disks", ruleAccess},
+	{"lost mount of a backup directory", threeNodes, lostRepository, "jobs are not checked", ruleStatus},
 	{"late disks", threeWithDrives, mountLate, "absence is a failure", ruleStatus},
 	{"swapped disks", threeWithDrives, replaceSwappedDrive, "replace takes any disk", ruleData},
 }

@@ -788,6 +788,17 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Progress: "saving"}}}
 		}, "wrong key"},
+	{"job-unready",
+		func(s *api.Status) {
+			s.Volumes[0].Faults = []api.Fault{
+				{Kind: api.FaultBackupUnready, Node: "b", Setting: "nightly", Detail: "wrong key", For: time.Minute},
+			}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Faults = []api.Fault{
+				{Kind: api.FaultBackupUnready, Node: "b", Setting: "nightly", Detail: "wrong key", For: time.Second},
+			}
+		}, "node b could not run backup job nightly"},
 	{"mirror-lag",
 		func(s *api.Status) {
 			s.Volumes[0].Mirrors = []api.MirrorStatus{

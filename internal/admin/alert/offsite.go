@@ -1,6 +1,9 @@
 package alert
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"time"
 
 	"holdfast/client/api"
@@ -8,6 +11,9 @@ import (
 
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.
 const mirrorGrace = time.Minute
+
+// unreadyGrace is how long a node may be unable to run a job, as while it mounts a directory.
+const unreadyGrace = 20 * time.Second
 
 // failedJobAlert returns the alert for the error of a backup job or a mirror. If the newest backup
 // or mirrored snapshot is also too old, lateText is added to text. The delay results from the same
@@ -43,6 +49,57 @@ func backupFailed(_ *view, volume *api.VolumeStatus, found func(finding)) {
 			remedy = join(other("Check its storage"), run(", then run ", backUp.with("--full")))
 		}
 		found(failedJobAlert(&backup.JobState, "backup job "+backup.Name+text, "has no recent backup", remedy))
+	}
+}
+
+// jobUnready reports the nodes that could not run a backup job or a mirror, with one alert for each
+// job. It leaves a job that has failed to its own alert.
+func jobUnready(_ *view, volume *api.VolumeStatus, found func(finding)) {
+	faultsOf := map[string][]api.Fault{} // by the job's title
+	for _, fault := range volume.Faults {
+		switch fault.Kind {
+		case api.FaultBackupUnready:
+			title := "backup job " + fault.Setting
+			faultsOf[title] = append(faultsOf[title], fault)
+		case api.FaultMirrorUnready:
+			title := "the mirror of " + fault.Setting
+			faultsOf[title] = append(faultsOf[title], fault)
+		}
+	}
+
+	for _, backup := range volume.Backups {
+		if backup.Error != "" {
+			delete(faultsOf, "backup job "+backup.Name)
+		}
+	}
+	for _, mirror := range volume.Mirrors {
+		if mirror.Error != "" {
+			delete(faultsOf, "the mirror of "+mirror.Export)
+		}
+	}
+
+	for _, title := range slices.Sorted(maps.Keys(faultsOf)) {
+		faults := faultsOf[title]
+		oldest := slices.MaxFunc(faults, func(a, b api.Fault) int { return cmp.Compare(a.For, b.For) })
+		alert := finding{
+			Node:       oldest.Node,
+			For:        oldest.For,
+			Text:       "node " + oldest.Node + " could not run " + title,
+			Detail:     oldest.Detail,
+			NamesCause: true,
+		}
+
+		var nodes []string
+		for _, fault := range faults {
+			nodes = append(nodes, fault.Node)
+		}
+		if len(nodes) > 1 {
+			alert.Node = ""
+			alert.Text = "nodes " + api.List(nodes) + " could not run " + title
+			alert.Detail = "on node " + faults[0].Node + ", " + faults[0].Detail
+		}
+		alert.Remedy = other(fixCause, nodes...)
+		found(alert)
 	}
 }
 

@@ -990,6 +990,14 @@ var rules = []Rule{
 		Action: "fix the reported cause. After damage or a loss, run `holdfast backup run VOLUME --full`",
 	},
 	{
+		Code: "job-unready", Severity: api.SeverityAttention, After: unreadyGrace, find: eachVolume(jobUnready),
+		Benign:  true,
+		Message: "volume V: node X could not run backup job Y",
+		Meaning: "the job or mirror has not failed, but would if that node ran it now. Every node that may lead " +
+			"[checks that](backups-and-mirrors.md#how-nodes-check-a-job), also one that has just joined",
+		Action: "fix the reported cause on that node, which checks again every minute",
+	},
+	{
 		Code: "mirror-lag", Severity: api.SeverityAttention, find: eachVolume(mirrorLag), Benign: true,
 		Message: "volume V: the mirror of X is lagging",
 		Meaning: "the newest snapshot that both clusters have is older than the mirror's `max_lag`. " +

@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/mounts"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -51,8 +52,8 @@ type btrfsFacts struct {
 	dataFree, metadataFree uint64
 }
 
-func (h *host) btrfsFacts(dir string, mounted mount) btrfsFacts {
-	facts := btrfsFacts{noCopyOnWrite: slices.Contains(mounted.options, "nodatacow") || vfs.HasNoCOW(dir)}
+func (h *host) btrfsFacts(dir string, mounted mounts.Mount) btrfsFacts {
+	facts := btrfsFacts{noCopyOnWrite: slices.Contains(mounted.Options, "nodatacow") || vfs.HasNoCOW(dir)}
 	sys, err := vfs.BtrfsSysDir(dir)
 	if err != nil {
 		return facts

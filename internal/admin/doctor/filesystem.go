@@ -8,13 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/dustin/go-humanize"
-	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/mounts"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -127,13 +126,13 @@ func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding 
 		})
 	}
 
-	if m, ok := findMount(machine.mounts(), dir); ok {
+	if m, ok := machine.mounts().Find(dir); ok {
 		all = append(all, evaluateMount(m)...)
 		switch vfs.Kind(stats.Type) {
 		case vfs.Btrfs:
-			all = append(all, evaluateBtrfs(m.point, machine.btrfsFacts(dir, m))...)
+			all = append(all, evaluateBtrfs(m.Point, machine.btrfsFacts(dir, m))...)
 		case vfs.ZFS:
-			all = append(all, evaluateZFS(m.source, machine.zfsProperties(ctx, m.source))...)
+			all = append(all, evaluateZFS(m.Source, machine.zfsProperties(ctx, m.Source))...)
 		}
 	}
 	return append(all, checkLongFile(dir)...)
@@ -200,117 +199,46 @@ func writeAdvice(err error) string {
 	return "Check the kernel log for disk errors."
 }
 
-// mount is a line of /proc/self/mountinfo (proc_pid_mountinfo(5)).
-type mount struct {
-	point, kind, source string
-	device, root        string   // the file system's major:minor, and its directory that is mounted
-	options             []string // both mount options and superblock options
-}
-
 // mounts returns the mount table, or nil if it cannot be read.
-func (h *host) mounts() (all []mount) {
-	proc, err := procfs.NewFS(h.path("/proc"))
-	if err != nil {
-		return nil
-	}
-
-	table, _ := proc.GetMounts() // empty after an error
-	for _, info := range table {
-		entry := mount{
-			point:  unescape(info.MountPoint),
-			kind:   info.FSType,
-			source: unescape(info.Source),
-			device: info.MajorMinorVer,
-			root:   unescape(info.Root),
-		}
-		for _, options := range []map[string]string{info.Options, info.SuperOptions} {
-			for name, value := range options {
-				option := strings.TrimSuffix(name+"="+value, "=") // a flag has no value
-				entry.options = append(entry.options, option)
-			}
-		}
-		all = append(all, entry)
-	}
-	return all
-}
-
-// unescape decodes mountinfo's escapes for space, tab, newline and backslash.
-func unescape(s string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
-}
-
-// findMount returns the mount that contains a directory, which is the last mount on the longest
-// matching mount point.
-func findMount(all []mount, dir string) (found mount, ok bool) {
-	for _, m := range all {
-		prefix := strings.TrimSuffix(m.point, "/") + "/"
-		contains := dir == m.point || strings.HasPrefix(dir, prefix)
-		if contains && len(m.point) >= len(found.point) {
-			found = m
-			ok = true
-		}
-	}
-	return found, ok
-}
+func (h *host) mounts() mounts.Table { return mounts.Read(h.path("/proc")) }
 
 // evaluateFstab objects if the fstab(5) puts dir on a file system that is not among those mounted.
-func evaluateFstab(fstab string, mounted []mount, dir string) []finding {
-	var listed []mount
-	for line := range strings.Lines(fstab) {
-		fields := strings.Fields(line)
-		if len(fields) >= 2 && !strings.HasPrefix(fields[0], "#") {
-			listed = append(listed, mount{source: unescape(fields[0]), point: filepath.Clean(unescape(fields[1]))})
-		}
-	}
-	want, isListed := findMount(listed, dir)
-	if !isListed || want.point == "/" {
-		return nil
-	}
-
-	// A mount of a part of the parent does not count, since ReadWritePaths= makes one of those.
-	actual, known := findMount(mounted, dir)
-	parent, _ := findMount(mounted, filepath.Dir(want.point))
-	pathInParent := filepath.Join(parent.root, strings.TrimPrefix(actual.point, parent.point))
-	if !known || actual.device != parent.device || actual.root != pathInParent {
-		return nil
-	}
-
-	// A Btrfs subvolume or a bind mount may be meant to appear where the parent has it anyway.
-	subvolume := filepath.Join(parent.root, strings.TrimPrefix(want.point, parent.point))
-	if slices.Contains(actual.options, "subvol="+subvolume) || want.source == want.point {
+func evaluateFstab(fstab string, mounted mounts.Table, dir string) []finding {
+	want, missing := mounted.Unmounted(fstab, dir)
+	if !missing {
 		return nil
 	}
 	return []finding{{
 		status: api.FindingProblem,
-		found:  fmt.Sprintf("/etc/fstab lists %s at %s, but it is not mounted there.", want.source, want.point),
+		found:  fmt.Sprintf("/etc/fstab lists %s at %s, but it is not mounted there.", want.Source, want.Point),
 		advice: "Stop the node and mount the disk. Only if the disk has none of this node's files yet, " +
 			"first move those beneath the mount point onto it. " +
 			"If the disk is no longer meant to be there, remove the line and run this check again.",
 	}}
 }
 
-func evaluateMount(mounted mount) []finding {
+func evaluateMount(mounted mounts.Mount) []finding {
 	var all []finding
 	for _, option := range []string{"nobarrier", "barrier=0"} {
-		if slices.Contains(mounted.options, option) {
+		if slices.Contains(mounted.Options, option) {
 			all = append(all, finding{
 				status: api.FindingProblem,
 				found: fmt.Sprintf("%s is mounted with %s: a power cut loses writes that were acknowledged.",
-					mounted.point, option),
+					mounted.Point, option),
 				advice: "Mount it without that option.",
 			})
 		}
 	}
 
-	if slices.Contains(mounted.options, "sync") {
+	if slices.Contains(mounted.Options, "sync") {
 		all = append(all, finding{
 			status: api.FindingWarning,
-			found:  fmt.Sprintf("%s is mounted with sync, which makes every write slow.", mounted.point),
+			found:  fmt.Sprintf("%s is mounted with sync, which makes every write slow.", mounted.Point),
 			advice: "Mount it without that option: Holdfast syncs its own writes.",
 		})
 	}
 
-	if mounted.point == "/" {
+	if mounted.Point == "/" {
 		all = append(all, finding{
 			status: api.FindingOK,
 			found:  "It is the root file system.",

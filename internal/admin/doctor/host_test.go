@@ -207,7 +207,7 @@ func TestMounts(t *testing.T) {
 		"/srvx":                 "/",
 		"/srv/my data/holdfast": "/srv/my data",
 	} {
-		if got, ok := findMount(all, dir); !ok || got.point != want {
+		if got, ok := all.Find(dir); !ok || got.Point != want {
 			t.Errorf("%s is on %+v, want %s", dir, got, want)
 		}
 	}
@@ -217,7 +217,7 @@ func TestMounts(t *testing.T) {
 		"/srv":         api.FindingProblem,
 		"/srv/my data": api.FindingWarning,
 	} {
-		m, _ := findMount(all, dir)
+		m, _ := all.Find(dir)
 		var result api.Finding
 		summarize(&result, evaluateMount(m))
 		if result.Status != want {

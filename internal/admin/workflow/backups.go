@@ -29,7 +29,10 @@ type Repositories interface {
 func (w Volumes) checkBackups(
 	ctx context.Context, state *cluster.State, request *api.VolumeRequest, change *api.Change,
 ) error {
-	// The cluster checks this too, but only after a failed probe would have suggested --force.
+	// The cluster checks these too, but only after a failed trial would have given a vaguer error.
+	if err := request.Spec.CheckVersion(state.Version); err != nil && len(request.Spec.Backups) > 0 {
+		return conflict("%v", err)
+	}
 	alone := &config.Spec{Volumes: []config.VolumeSpec{request.Spec}}
 	assumed := state
 	if request.DryRun {
@@ -73,8 +76,7 @@ func (w Volumes) checkBackups(
 			return conflict("nothing was changed, because %s could not run: %v. To replace the repository's key, "+
 				"use `holdfast backup change-key`", subject, err)
 		case err != nil && volumeExists:
-			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force",
-				subject, err)
+			return conflict("nothing was changed, because %s could not run: %v", subject, err)
 		case err != nil:
 			change.Warnings = append(change.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
 		case len(silent) > 0:

@@ -11,12 +11,17 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"holdfast/internal/storage/vfs"
 )
 
 // Dir is a Bucket in a directory. It never creates that directory, because the disk that should
 // hold it may not be mounted.
 type Dir string
+
+// ErrNoDir means that the directory of a Dir is missing, rather than an object in it.
+var ErrNoDir = errors.New("does not exist")
 
 func (d Dir) String() string { return string(d) }
 
@@ -99,6 +104,24 @@ func extendable[T any](ctx context.Context, dir Dir, fn func(extend func()) (T, 
 	case <-ctx.Done():
 		return none, context.Cause(ctx)
 	}
+}
+
+// Do calls fn, which uses the directory's file system, and stops waiting for it as the other
+// methods do. If fn returns an error, that is the result.
+func (d Dir) Do(ctx context.Context, fn func() error) error {
+	_, err := abandonable(ctx, d, func() (any, error) { return nil, fn() })
+	return err
+}
+
+// Ping returns an error unless the directory is writable and its server, if it has one, responds. A
+// server answers that from memory, so its disks can sleep.
+func (d Dir) Ping(ctx context.Context) error {
+	return d.Do(ctx, func() error {
+		if err := unix.Statfs(string(d), new(unix.Statfs_t)); err != nil {
+			return err
+		}
+		return unix.Access(string(d), unix.W_OK|unix.X_OK)
+	})
 }
 
 // Put implements Bucket.
@@ -196,8 +219,7 @@ func (d Dir) List(ctx context.Context, dir string) ([]string, error) {
 			// A missing subdirectory counts as empty, provided that d itself exists.
 			_, err = os.Stat(string(d))
 			if errors.Is(err, fs.ErrNotExist) {
-				return nil, fmt.Errorf("directory %s does not exist: mount its disk, or create it for the node's "+
-					"user, outside /tmp and /var/tmp", d)
+				return nil, fmt.Errorf("directory %s %w: check the path, and that its disk is mounted", d, ErrNoDir)
 			}
 		}
 

@@ -33,6 +33,8 @@ type S3Config struct {
 }
 
 const (
+	amazonEndpoint = "https://s3.amazonaws.com"
+
 	dialTimeout = 30 * time.Second
 	// requestTimeout ends a transfer that has stalled. It lets a 16 MiB object pass at 30 KiB/s.
 	// For a throttled upload, it applies to each piece.
@@ -61,7 +63,7 @@ type s3 struct {
 
 // S3 returns a Bucket in S3. It sends no request.
 func S3(config S3Config) (Bucket, error) {
-	endpoint, err := url.Parse(cmp.Or(config.Endpoint, "https://s3.amazonaws.com"))
+	endpoint, err := url.Parse(cmp.Or(config.Endpoint, amazonEndpoint))
 	if err != nil {
 		return nil, fmt.Errorf("the S3 endpoint: %w", err)
 	}
@@ -93,6 +95,26 @@ func S3(config S3Config) (Bucket, error) {
 	location = strings.TrimSuffix(location, "/") + "/"
 	bucket, prefix, _ := strings.Cut(location, "/")
 	return &s3{client: *client, url: config.URL, bucket: bucket, prefix: prefix}, nil
+}
+
+// PingS3 returns an error unless the server at an S3Config.Endpoint responds. The request is
+// anonymous and names no bucket, so it costs nothing.
+func PingS3(ctx context.Context, endpoint string) error {
+	shared, err := transport()
+	if err != nil {
+		return err
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodHead, cmp.Or(endpoint, amazonEndpoint), nil)
+	if err != nil {
+		return err
+	}
+	request.Close = true
+
+	response, err := shared.RoundTrip(request)
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
 }
 
 // CheckCredentials returns an error if text cannot be S3Config.Credentials.
@@ -133,8 +155,17 @@ func (b *s3) explain(verb, name string, err error) error {
 	if code := minio.ToErrorResponse(err).Code; code == minio.NoSuchKey || code == minio.NoSuchVersion {
 		err = fs.ErrNotExist
 	}
-	return fmt.Errorf("%s s3://%s/%s%s at %s: %w", verb, b.bucket, b.prefix, name, b.client.EndpointURL().Host, err)
+	host := b.client.EndpointURL().Host
+	return requestError{fmt.Errorf("%s s3://%s/%s%s at %s: %w", verb, b.bucket, b.prefix, name, host, err)}
 }
+
+// ErrRequest matches the errors of requests to S3.
+var ErrRequest = errors.New("a request to S3 has failed")
+
+type requestError struct{ error }
+
+func (e requestError) Unwrap() error      { return e.error }
+func (requestError) Is(target error) bool { return target == ErrRequest }
 
 func (b *s3) Put(ctx context.Context, name string, data []byte) error {
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -19,27 +19,32 @@ type LockFunc func(ctx context.Context, name string, until time.Time) error
 
 // Locker returns the function that locks the objects of a bucket with S3 Object Lock, in the mode
 // of its default retention. That retention is required, because it protects new objects.
-func Locker(ctx context.Context, location Bucket) (LockFunc, error) {
+// retention is its length.
+func Locker(ctx context.Context, location Bucket) (_ LockFunc, retention time.Duration, _ error) {
 	remote, ok := location.(*s3)
 	if !ok {
-		return nil, fmt.Errorf("%s cannot lock objects: use a bucket in S3", location)
+		return nil, 0, fmt.Errorf("%s cannot lock objects: use a bucket in S3", location)
 	}
 
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_, mode, _, _, err := remote.client.GetObjectLockConfig(limited, remote.bucket)
+	_, mode, validity, unit, err := remote.client.GetObjectLockConfig(limited, remote.bucket)
 	if err != nil && minio.ToErrorResponse(err).Code != "ObjectLockConfigurationNotFoundError" {
-		return nil, remote.explain("read the object lock settings of", "", err)
+		return nil, 0, remote.explain("read the object lock settings of", "", err)
 	}
-	if mode == nil {
-		return nil, fmt.Errorf(
+	if mode == nil || validity == nil || unit == nil {
+		return nil, 0, fmt.Errorf(
 			"bucket %s has no default retention: turn on its object lock with one, or remove `lock` from the job",
 			remote.bucket)
 	}
 
+	retention = time.Duration(*validity) * 24 * time.Hour
+	if *unit == minio.Years {
+		retention *= 366
+	}
 	return func(ctx context.Context, name string, until time.Time) error {
 		return remote.lock(ctx, name, mode, until)
-	}, nil
+	}, retention, nil
 }
 
 // lock implements LockFunc.

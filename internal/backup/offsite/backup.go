@@ -82,7 +82,7 @@ func Locate(
 	return place, key, err
 }
 
-// locate is Locate for a writer on this node. If the repository is a directory and admit is not
+// locate is find for a writer. If the repository is a directory and admit is not
 // nil, admit can refuse large writes for lack of space; see Config.Admit.
 func (h *Host) locate(
 	where *config.Repository, admit func(dir string, bytes int) error,
@@ -91,28 +91,12 @@ func (h *Host) locate(
 		return nil, nil, conflict("a backup cannot be written to the past: omit --as-of")
 	}
 
-	place, key, err := Locate(where, h.secret)
-	if dir, ok := place.(bucket.Dir); ok && admit != nil {
-		place = admittedDir{Dir: dir, admit: admit}
+	place, key, err := h.find(where)
+	if dir, ok := place.(nodeDir); ok {
+		dir.admit = admit
+		place = dir
 	}
 	return place, key, err
-}
-
-// admittedDir is a directory that may be on the volume's own disk.
-type admittedDir struct {
-	bucket.Dir
-	admit func(dir string, bytes int) error
-}
-
-// Put implements bucket.Bucket. Small objects always pass, because pruning writes them.
-func (d admittedDir) Put(ctx context.Context, name string, data []byte) error {
-	const smallBytes = 64 << 10
-	if len(data) > smallBytes {
-		if err := d.admit(string(d.Dir), len(data)); err != nil {
-			return err
-		}
-	}
-	return d.Dir.Put(ctx, name, data)
 }
 
 // untilDue returns the time until the next backup is due, given the time of the newest one.
@@ -348,7 +332,7 @@ func (b *backupJob) lockBackups(ctx context.Context, session *repository.Session
 	}
 
 	b.setProgress("locking the backups")
-	locker, err := bucket.Locker(ctx, place)
+	locker, _, err := bucket.Locker(ctx, place)
 	if err != nil {
 		return err
 	}
@@ -881,7 +865,7 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, reader readFun
 	defer js.addReaders(where.Location, -1)
 
 	return runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
-		repo, err := Open(ctx, &where, js.Host.secret)
+		repo, err := js.Host.open(ctx, &where)
 		if job != nil {
 			err = job.checkOpened(ctx, repo, err, expected)
 		}
@@ -932,9 +916,12 @@ func Open(
 	if err != nil {
 		return nil, err
 	}
+	return openAt(ctx, place, key, where.AsOf)
+}
 
-	// AsOf is empty unless a past state of the repository is to be read.
-	if asOf, parseErr := time.Parse(time.RFC3339, where.AsOf); parseErr == nil {
+// openAt opens the repository in place. when is empty unless a past state of it is to be read.
+func openAt(ctx context.Context, place bucket.Bucket, key []byte, when string) (*repository.Repository, error) {
+	if asOf, parseErr := time.Parse(time.RFC3339, when); parseErr == nil {
 		past, err := bucket.AsOf(ctx, place, asOf)
 		if err != nil {
 			return nil, err

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // VolumeID returns the Config.ID of a volume.
@@ -36,48 +37,152 @@ func adviseTakeOver(err error, volume, job, location string) error {
 	return err
 }
 
+const (
+	// openTimeout is how long a repository may take to respond at all. Its disks may be asleep.
+	openTimeout = 20 * time.Second
+	// repositoryTimeout limits one node's check of a repository.
+	repositoryTimeout = time.Minute
+	// largestTimeout is how long a check uploads the largest object.
+	largestTimeout = 3 * time.Second
+)
+
+// withTimeout returns a context that ends if a repository takes longer than limit.
+func withTimeout(
+	ctx context.Context, where *config.Repository, limit time.Duration,
+) (context.Context, context.CancelFunc) {
+	timedOut := fmt.Errorf("%s has not responded for %v: check its server", where.Location, limit)
+	return context.WithTimeoutCause(ctx, limit, timedOut)
+}
+
 // Check returns an error unless this node has a job's secrets, they fit its repository, and the
-// node can list, read, write and delete objects there. A check consists of one request to each
-// node, and a last one with Remove set; see Repositories.CheckRepository.
+// node can make a backup there. A check consists of one request to each node, and a last one to the
+// first node with Remove set; see Repositories.CheckRepository.
 func (h *Host) Check(ctx context.Context, state *cluster.State, request *api.RepositoryCheck) error {
-	if err := request.Job.Repository.Validate(); err != nil {
+	where := &request.Job.Repository
+	if err := where.Validate(); err != nil {
 		return err
 	}
-	place, key, err := Locate(&request.Job.Repository, h.secret)
+	place, key, err := h.find(where)
 	if err != nil {
 		return err
 	}
-	if request.First && request.Job.Lock != 0 {
-		// Whether the bucket can lock objects is the same for all nodes, so only the first one
-		// asks.
-		if _, err := bucket.Locker(ctx, place); err != nil {
-			return err
-		}
-	}
 
-	// The last request of a check removes the probe, and then only has the take-over left to do.
-	if request.Remove {
-		if err := place.Delete(ctx, repository.ProbeName(request.Probe)); err != nil {
-			return err
-		}
-		if !request.TakeOver {
-			return nil
-		}
-	}
-
+	trial := trial{Host: h, request: request, place: place, key: key}
 	// A volume that is yet to be created owns no repository.
-	var owner repository.Owner
 	if vol := state.Volume(request.Volume); vol != nil {
-		owner = ownerOf(VolumeID(state, vol), state.Name, request.Volume, request.Job.Name)
+		trial.owner = ownerOf(VolumeID(state, vol), state.Name, request.Volume, request.Job.Name)
 	}
-	if err := checkContents(ctx, place, key, owner, request); err != nil {
+
+	ctx, cancel := withTimeout(ctx, where, repositoryTimeout)
+	defer cancel()
+	switch {
+	case request.Remove:
+		return trial.finish(ctx)
+	case request.First:
+		return trial.begin(ctx)
+	}
+	return trial.follow(ctx)
+}
+
+// trial is one request of a check.
+type trial struct {
+	*Host
+	request *api.RepositoryCheck
+	place   bucket.Bucket
+	key     []byte
+	owner   repository.Owner
+}
+
+func (t *trial) probe() string { return repository.ProbeName(t.request.Probe) }
+
+// begin is the first node's part. It leaves a probe, so that the others can tell that they see the
+// same storage.
+func (t *trial) begin(ctx context.Context) (err error) {
+	where := &t.request.Job.Repository
+	opening, cancel := withTimeout(ctx, where, openTimeout)
+	defer cancel()
+
+	if t.request.Create {
+		undo := t.prepare(opening, where)
+		defer func() {
+			if err != nil {
+				undo(ctx)
+			} else {
+				t.trials.Store(t.request.Probe, undo)
+			}
+		}()
+	}
+	if err := checkContents(opening, t.place, t.key, t.owner, t.request); err != nil {
+		return adviseCredentials(err, where)
+	}
+
+	if err := t.rehearse(ctx); err != nil {
+		return err
+	}
+	if where.IsS3() {
+		if err := repository.TryLargest(ctx, t.place, largestTimeout); err != nil {
+			return err
+		}
+	}
+	return t.place.Put(ctx, t.probe(), []byte(t.request.Probe))
+}
+
+// follow is the part of each further node.
+func (t *trial) follow(ctx context.Context) error {
+	opening, cancel := withTimeout(ctx, &t.request.Job.Repository, openTimeout)
+	defer cancel()
+
+	_, err := t.place.Get(opening, t.probe(), 0 /* off */, 0 /* length */)
+	if errors.Is(err, fs.ErrNotExist) {
+		return t.elsewhereError(opening, t.place, "is not the same storage as on the other nodes")
+	}
+	if err != nil {
 		return err
 	}
 
-	if request.Remove {
-		return nil
+	if err := checkContents(ctx, t.place, t.key, t.owner, t.request); err != nil {
+		return err
 	}
-	return checkAccess(ctx, place, request)
+	return t.rehearse(ctx)
+}
+
+// finish removes the probe, and then has only a take-over left to do.
+func (t *trial) finish(ctx context.Context) error {
+	err := t.place.Delete(ctx, t.probe())
+	if undo, prepared := t.trials.LoadAndDelete(t.request.Probe); prepared && t.request.Abandon {
+		undo.(func(context.Context))(ctx)
+	}
+
+	if err != nil || !t.request.TakeOver {
+		return err
+	}
+	return checkContents(ctx, t.place, t.key, t.owner, t.request)
+}
+
+// rehearse makes a small backup with the job's settings.
+func (t *trial) rehearse(ctx context.Context) error {
+	job := &t.request.Job
+	if job.Lock == 0 {
+		return repository.Rehearse(ctx, t.place, t.key, nil /* lock */, time.Time{})
+	}
+
+	lock, retention, err := bucket.Locker(ctx, t.place)
+	if err != nil {
+		return err
+	}
+
+	// A little more than the bucket's own lock shows the permission, and leaves nothing for years.
+	length := min(time.Duration(job.Lock), retention+time.Hour)
+	return repository.Rehearse(ctx, t.place, t.key, lock, time.Now().Add(length).Truncate(time.Second).UTC())
+}
+
+// adviseCredentials explains the failure of a job that may lack an access key by mistake.
+func adviseCredentials(err error, where *config.Repository) error {
+	if errors.Is(err, bucket.ErrRequest) && where.CredentialsFile == "" {
+		return fmt.Errorf("%w. The job has no credentials, so it needs the machine's IAM role: "+
+			"to use an access key, add --credentials-file", err)
+	}
+	return err
 }
 
 // checkContents returns an error unless a job can create a repository in place, or use the existing
@@ -110,35 +215,6 @@ func checkContents(
 		return checkExpiry(ctx, repo, request)
 	}
 	return nil
-}
-
-// checkAccess writes and reads a probe. The first node leaves its probe in place, so that the
-// others can tell that they see the same storage. They delete their own.
-func checkAccess(ctx context.Context, place bucket.Bucket, request *api.RepositoryCheck) error {
-	probe := repository.ProbeName(request.Probe)
-	if !request.First {
-		_, err := place.Get(ctx, probe, 0 /* off */, 0 /* length */)
-		if errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("%s is not the same storage as on the other nodes: mount it there", place)
-		}
-		if err != nil {
-			return err
-		}
-		probe += "-next" // the first node's probe must stay
-	}
-
-	if err := place.Put(ctx, probe, []byte(request.Probe)); err != nil {
-		return err
-	}
-	if _, err := place.Get(ctx, probe, 0 /* off */, 0 /* length */); err != nil {
-		_ = place.Delete(ctx, probe) // the failed read is what to report
-		return err
-	}
-
-	if request.First {
-		return nil
-	}
-	return place.Delete(ctx, probe)
 }
 
 // checkExpiry returns an error if a job would not keep all backups that its repository already has.

@@ -24,7 +24,7 @@ func (h *Host) offerKey(
 	clusterVersion uint32,
 	checkOwner func(*repository.Repository) error,
 ) (offered bool, _ error) {
-	place, oldKey, err := Locate(where, h.secret)
+	place, oldKey, err := h.find(where)
 	if err != nil {
 		return false, err
 	}
@@ -113,7 +113,7 @@ func (js *Jobs) confirmKey(ctx context.Context, step peerapi.BackupKey, _ func(s
 // confirmOwnKey makes the job's key the current one of its repository.
 func (b *backupJob) confirmOwnKey(ctx context.Context) error {
 	where := &b.spec.Repository
-	repo, err := Open(ctx, where, b.Host.secret)
+	repo, err := b.Host.open(ctx, where)
 	if errors.Is(err, repository.ErrWrongKey) {
 		return fmt.Errorf("%w. If you have overwritten %s, restore it, and put the new key into another file",
 			err, where.KeyFile)
@@ -154,7 +154,7 @@ func (m *manualBackups) changeKey(ctx context.Context, request api.RepositoryKey
 	}
 	changed, err := m.host.changeKey(ctx, *where, request.NewKeyFile, state.Version, checkOwner)
 	if err != nil {
-		return api.ChangedKey{}, Classify(adviseAccess(err, where))
+		return api.ChangedKey{}, Classify(err)
 	}
 
 	return api.ChangedKey{
@@ -179,7 +179,7 @@ func (h *Host) changeKey(
 	}
 
 	where.KeyFile = newKeyFile
-	repo, err := Open(ctx, &where, h.secret)
+	repo, err := h.open(ctx, &where)
 	if err != nil {
 		return false, err
 	}

@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
-	"syscall"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -71,24 +69,6 @@ func (m *manualBackups) check(where *config.Repository) error {
 	return nil
 }
 
-// adviseAccess explains the errors that the service's sandbox causes in a directory that the
-// administrator can use.
-func adviseAccess(err error, where *config.Repository) error {
-	pathErr, ok := errors.AsType[*os.PathError](err)
-	if !ok {
-		return err
-	}
-
-	inRepository := strings.HasPrefix(pathErr.Path, filepath.Clean(where.Location))
-	denied := os.IsPermission(pathErr) || errors.Is(pathErr, syscall.EROFS)
-	if !inRepository || !denied {
-		return err
-	}
-	return fmt.Errorf("%w. The directory must be outside /home and /root, and belong to the user holdfast, "+
-		"like its files. Then run `systemctl bind --mkdir holdfast %s` to let the service use it until it restarts",
-		err, where.Location)
-}
-
 // backUp implements api.OpBackUpCopy.
 func (m *manualBackups) backUp(
 	ctx context.Context, name string, request api.CopyBackupRequest,
@@ -101,8 +81,12 @@ func (m *manualBackups) backUp(
 	var source Copy
 	defer source.CleanUp(ctx)
 	backUp := func(ctx context.Context) (err error) {
+		undo := m.host.prepare(ctx, &request.Repository)
 		result, err = m.host.BackUp(ctx, &source, &request.Repository, ProgressReporter(ctx))
-		return adviseAccess(err, &request.Repository)
+		if err != nil {
+			undo(ctx)
+		}
+		return err
 	}
 
 	vol, err := m.node.Cluster.Volume(name)
@@ -183,7 +167,7 @@ func (m *manualBackups) takeOver(
 	}
 	successor, err := m.host.OpenSuccessor(ctx, name, &request)
 	if err != nil {
-		return result, Classify(adviseAccess(err, &request.Repository))
+		return result, Classify(err)
 	}
 
 	add := &cluster.AddVolume{

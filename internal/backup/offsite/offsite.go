@@ -70,9 +70,13 @@ type Volume interface {
 type Host struct {
 	// Stored opens the secrets that the cluster stores. If it is nil, only files can be used.
 	Stored config.SecretSource
+	// Node is the node's name.
+	Node string
 
 	secrets string
 	slots   chan struct{}
+	// trials maps the probe of each running trial that began here to what undoes its preparation.
+	trials sync.Map
 }
 
 // maxTransfers limits the backups that a node makes at once, each of which needs about 150 MiB.

@@ -113,13 +113,9 @@ func (m *mirrorJob) withPeer(ctx context.Context, use func(leader *peer) error) 
 		return conflict("the mirror names no cluster to send to: run `holdfast mirror set --to`")
 	}
 
-	bundle, err := m.Host.secret(m.spec.CertificateFile, config.MirrorCertificate)
+	creds, err := m.Host.mirrorCredentials(m.spec.CertificateFile)
 	if err != nil {
 		return err
-	}
-	creds, err := identity.ParseBundle(bundle)
-	if err != nil {
-		return fmt.Errorf("%s: %w", m.spec.CertificateFile, err)
 	}
 
 	peers := make([]peer, len(m.spec.To))

@@ -5,19 +5,18 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"time"
+	"slices"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/feature"
 )
-
-// repositoryTimeout limits one node's check of a repository.
-const repositoryTimeout = 10 * time.Second
 
 // Repositories tries out the repository of a backup job on the nodes of its volume.
 type Repositories struct {
@@ -48,35 +47,39 @@ func (r Repositories) CheckRepository(
 		Confirm:  change.Confirm,
 	}
 
-	var first uint64 // the node that has left the probe
+	var responding []uint64
 	for _, node := range nodes {
 		contact := status.NodeNamed(state.NodeName(node))
-		responds := contact != nil && (contact.State == api.NodeSelf || contact.State == api.NodeAnswers)
-		if !responds {
+		if contact != nil && (contact.State == api.NodeSelf || contact.State == api.NodeAnswers) {
+			responding = append(responding, node)
+		} else {
 			silent = append(silent, state.NodeName(node))
-			continue
-		}
-
-		err = r.checkOn(ctx, state, node, request)
-		if err != nil {
-			break
-		}
-		if request.First {
-			first = node
-			request.First = false
 		}
 	}
+	if len(responding) == 0 {
+		return silent, errors.New("no node of the volume is responding")
+	}
 
-	if first == 0 {
-		if err == nil {
-			err = errors.New("no node of the volume is responding")
-		}
+	// The directory of existing backups is missing only if its storage is.
+	create := state.Version >= clusterversion.CreatedDirectories && !takeOver && isNewLocation(state, change, job)
+	request.Create = create
+	first := responding[0]
+	if err := r.checkOn(ctx, state, first, request); err != nil {
 		return silent, err
 	}
 
+	request.First = false
+	request.Create = false
+	outcomes := wait.Each(responding[1:], func(node uint64) error { return r.checkOn(ctx, state, node, request) })
+	if i := slices.IndexFunc(outcomes, func(err error) bool { return err != nil }); i >= 0 {
+		err = outcomes[i]
+	}
+
 	// The probe must be removed even if a node has failed or the caller has gone.
+	takesEffect := !change.DryRun && err == nil
 	request.Remove = true
-	request.TakeOver = takeOver && !change.DryRun && err == nil
+	request.TakeOver = takeOver && takesEffect
+	request.Abandon = create && !takesEffect
 	removeErr := r.checkOn(context.WithoutCancel(ctx), state, first, request)
 	if err != nil {
 		return silent, err
@@ -84,11 +87,22 @@ func (r Repositories) CheckRepository(
 	return silent, removeErr
 }
 
+// isNewLocation reports whether a job does not use its location yet.
+func isNewLocation(state *cluster.State, change *api.VolumeRequest, job *config.Backup) bool {
+	vol := state.Volume(change.Spec.Name)
+	if vol == nil {
+		return true
+	}
+	old := vol.Spec.Backup(job.Name)
+	return old == nil || old.Repository.Location != job.Repository.Location
+}
+
 // checkOn runs Host.Check on the given node.
 func (r Repositories) checkOn(
 	ctx context.Context, state *cluster.State, node uint64, request api.RepositoryCheck,
 ) error {
-	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout+peers.AnswerTimeout)
+	// A node that gives up still has to clean up.
+	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout+openTimeout+peers.AnswerTimeout)
 	defer cancel()
 
 	check := r.checkHere
@@ -108,10 +122,6 @@ func (r Repositories) checkOn(
 
 // checkHere implements peerapi.OpCheckRepository.
 func (r Repositories) checkHere(ctx context.Context, request api.RepositoryCheck) (api.None, error) {
-	timedOut := fmt.Errorf("%s has not responded for %v", request.Job.Repository.Location, repositoryTimeout)
-	ctx, cancel := context.WithTimeoutCause(ctx, repositoryTimeout, timedOut)
-	defer cancel()
-
 	err := r.Host.Check(ctx, r.Node.Cluster.State(), &request)
 	return api.None{}, Classify(err)
 }

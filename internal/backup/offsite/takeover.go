@@ -22,7 +22,7 @@ type Successor struct {
 
 // OpenSuccessor opens the backup for a take-over.
 func (h *Host) OpenSuccessor(ctx context.Context, name string, request *api.TakeOverRequest) (*Successor, error) {
-	repo, err := Open(ctx, &request.Repository, h.secret)
+	repo, err := h.open(ctx, &request.Repository)
 	if err != nil {
 		return nil, err
 	}

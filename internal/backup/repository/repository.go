@@ -364,6 +364,9 @@ func ProbeName(id string) string {
 	return fmt.Sprintf("%s.probe-%.8x", formatObject, checksum(nil, []byte(id)))
 }
 
+// MayComeFirst reports whether an object may be the first that is written to a location.
+func MayComeFirst(name string) bool { return strings.HasPrefix(name, formatObject) }
+
 // create turns an empty location into a repository by writing its format.
 func create(ctx context.Context, location bucket.Bucket, key []byte, owner Owner) error {
 	_, check, err := deriveKey(key, owner.ID)

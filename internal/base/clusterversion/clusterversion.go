@@ -157,6 +157,9 @@ const WholeFailureText = release12
 // node can continue alone with just the volumes of that disk.
 const LeavingVolumes = release12
 
+// CreatedDirectories lets the trial of a backup job ask another node to create the job's directory.
+const CreatedDirectories = release12
+
 // SeveralKeyOffers lets a repository accept the keys of all unfinished changes. Release 1.1 cannot
 // open it until one of those is finished.
 const SeveralKeyOffers = release12

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The packaged unit had ProtectSystem=strict up to release 1.1, and an administrator may keep that.
 // A service with ProtectSystem=strict has a mount namespace of its own, in which everything but
 // ReadWritePaths= is read-only. systemd builds it when the service starts. `systemctl bind` can add
 // to it later, but nothing takes such a mount away again, so its disk could never be released. The

@@ -69,6 +69,8 @@ type Config struct {
 	Jobs     *quarantine.Guard
 	Problems *report.Problems
 	Portmap  *portmap.Server
+	// JobFaults returns the backup jobs and mirrors of a volume that the node could not run.
+	JobFaults func(volume uint32) []api.Fault
 	// PageURL returns the address of the node's web page, or "".
 	PageURL func() string
 }
@@ -164,7 +166,9 @@ func (c *Collector) localStatus(ctx context.Context, state *cluster.State, brief
 	status.Holds = report.Holds(state)
 	status.Groups = c.cfg.Groups.Status(state)
 	for i := range state.Volumes {
-		status.Volumes = append(status.Volumes, c.volumeStatus(state, &state.Volumes[i], inquiry, brief))
+		volume := c.volumeStatus(state, &state.Volumes[i], inquiry, brief)
+		volume.Faults = append(volume.Faults, c.cfg.JobFaults(volume.ID)...)
+		status.Volumes = append(status.Volumes, volume)
 	}
 	return status
 }

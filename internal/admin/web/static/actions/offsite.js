@@ -47,7 +47,7 @@ export const addBackupJob = (volumes) => ({
   effect: backupEffect,
   schema: schemas.BackupJob,
   layout: {
-    first: ["volume", "name", "repository", "every", "keep"],
+    first: ["volume", "name", "repository", "every", "keep", "rate"],
     fields: {
       ...backupFields,
       volume: volumeField(volumes),
@@ -57,7 +57,7 @@ export const addBackupJob = (volumes) => ({
         label: "Let old backups expire",
         hint: "Accept that the job deletes the repository's existing backups by its own rules.",
       },
-      force: { kind: "boolean", flag: "force", hint: "Add the job even if a node cannot use the repository now." },
+      force: { kind: "boolean", flag: "force", hint: "Skip the trial. The job fails until the cause is fixed." },
       take_over: {
         kind: "boolean",
         flag: "take-over",
@@ -171,7 +171,7 @@ export const changeBackupKey = (volume, job) => ({
 });
 
 const mirrorLayout = {
-  first: ["accept", "to", "certificate_file", "every"],
+  first: ["accept", "to", "certificate_file", "every", "rate"],
   fields: {
     accept: {
       label: "Accept changes from",
