@@ -62,6 +62,8 @@ func (h *holders) advice() string {
 	}
 
 	switch {
+	case h.space.Lacks() > h.space.Disk().Used:
+		return ", which is more than it holds"
 	case h.otherBytes > max(files, snapshots):
 		return ", where other programs hold " + humanize.IBytes(h.otherBytes)
 	case snapshots > files:

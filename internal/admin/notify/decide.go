@@ -20,6 +20,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 )
 
@@ -248,7 +249,8 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 func (d *draft) addEnded() {
 	mayLast := alert.MayStillHold(d.thisCheck.Status)
 	for _, open := range d.channel.Open {
-		if d.staysOpen(open.AlertKey, mayLast) {
+		eased := d.hasRoomAgain(open.AlertKey)
+		if !eased && d.staysOpen(open.AlertKey, mayLast) {
 			d.worstAfter = max(d.worstAfter, rank(open.Severity))
 			continue
 		}
@@ -263,7 +265,18 @@ func (d *draft) addEnded() {
 		})
 		d.record.Ended = append(d.record.Ended, open.AlertKey)
 		d.confirmed = true
+		if eased {
+			d.recordOpen(lists.Find(d.alerts, func(a *api.Alert) bool { return keyOf(a) == open.AlertKey }))
+		}
 	}
+}
+
+// hasRoomAgain reports whether a volume that the channel knows to be full has only a warning left,
+// under the same code. The channel must learn that, or it would not hear of the next time.
+func (d *draft) hasRoomAgain(key cluster.AlertKey) bool {
+	stillRaised := d.thisRank[key] > 0 && d.lastRank[key] > 0
+	lessSevere := max(d.thisRank[key], d.lastRank[key]) < d.knownRank[key]
+	return alert.IsAboutSpace(key.Code) && stillRaised && lessSevere && d.thisCheck.wouldShow(key)
 }
 
 // staysOpen reports whether an open alert is still raised, or may merely be hidden. mayLast is the

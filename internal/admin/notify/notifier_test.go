@@ -169,6 +169,15 @@ func TestNotifier(t *testing.T) {
 			w.run(3, "", slow)
 			w.run(30, "a -disk-slow")
 		},
+		"a volume fills up twice": func(w *world) {
+			nearly := api.Alert{Code: "size-limit", Severity: api.SeverityAttention, Volume: "v"}
+			full := api.Alert{Code: "size-limit", Severity: api.SeverityDown, Volume: "v"}
+			w.run(30, "a +size-limit", nearly)
+			w.run(30, "a +size-limit", full)
+			w.run(30, "a -size-limit", nearly)
+			w.run(30, "a +size-limit", full)
+			w.run(30, "a -size-limit")
+		},
 		"brief and passing alerts": func(w *world) {
 			w.run(1, "", down)
 			w.run(5, "", api.Alert{Code: "volume-takeover", Severity: api.SeverityAttention})

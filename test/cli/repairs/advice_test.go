@@ -11,6 +11,7 @@ import (
 
 	"holdfast/internal/cli"
 	"holdfast/test/clitest"
+	"holdfast/test/hostdisk"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -245,5 +246,26 @@ func TestFewerCopies(t *testing.T) {
 		site.Kill(site.Machines["b"])
 		time.Sleep(15 * time.Second)
 		keeps("c", onA(cli.ExitOK, "volume", "set", "v", "--copies", "1"))
+	})
+}
+
+// TestCrowdedDisksAllowMaintenance has disks that are 85 % full, which is no reason to refuse.
+func TestCrowdedDisksAllowMaintenance(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		onA := site.On("a")
+		site.CreateVolume()
+		for _, n := range site.Machines {
+			n.Disk.Crowd(85)
+		}
+		site.AwaitAlerts("space-low")
+
+		status := onA(cli.ExitAttention, "status")
+		clitest.Mentions(t, status, "% full)")
+		if _, only := hostdisk.Crowded(status); !only {
+			t.Errorf("got the status\n%s\nwant only the alert about other programs", status)
+		}
+		onA(cli.ExitOK, "move", "v", "--to", "b")
+		onA(cli.ExitOK, "standby", "b")
 	})
 }

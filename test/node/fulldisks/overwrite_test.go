@@ -407,7 +407,7 @@ func TestStalledRebuildResumes(t *testing.T) {
 			return slices.ContainsFunc(s.Volumes[0].Replicas, halfway)
 		})
 		c.Must(os.WriteFile(node.Dir+"/other", make([]byte, 140<<20), 0o600))
-		awaitOnly(c, "no-space", "volume-full")
+		awaitOnly(c, "volume-full", "no-space")
 		time.Sleep(time.Minute) // of virtual time, so that the shortage is no passing one
 
 		c.Must(client.Remove(c.Context(), client.Root(), "junk"))

@@ -85,10 +85,17 @@ function Row({ kind, name, state, detail, below, partOn, nodes, lost, outcome, a
   `;
 }
 
-function nodeDetail(node) {
+/** nodeDetail says how much clients can still write to the fullest disk that has a volume. */
+function nodeDetail(node, volumes) {
   if (node.role === "witness") return "witness: no data";
-  const disk = node.disks?.[0];
-  return disk?.total_bytes > 0 ? `${bytes(disk.free_bytes)} free` : "data node";
+  const diskNamed = (name = "") => node.disks?.find((disk) => (disk.name ?? "") === name && disk.total_bytes > 0);
+  const room = volumes
+    .filter((volume) => !volume.group && volume.members?.includes(node.name))
+    .map((volume) => [diskNamed(volume.moving_from?.[node.name] ?? volume.disk), volume.space?.reserve_bytes ?? 0])
+    .filter(([disk]) => disk)
+    .map(([disk, reserve]) => Math.max(disk.free_bytes - reserve, 0));
+  if (room.length) return `${bytes(Math.min(...room))} available`;
+  return diskNamed() ? `${bytes(diskNamed().free_bytes)} free` : "data node";
 }
 
 function NodeHeading({ node, lost, toggle }) {
@@ -101,7 +108,7 @@ function NodeHeading({ node, lost, toggle }) {
   return html`
     <th scope="col" class="node ${columnTone(node, lost)}">
       <span class="subject"><${Link} kind="nodes" name=${node.name} /> <${Badge} ...${nodeState(node)} /></span>
-      <small>${nodeDetail(node)}</small>
+      <small>${nodeDetail(node, status.volumes ?? [])}</small>
       <span class="buttons">
         ${(responds(node) || lost) && whatIf}
         <span class="wide"><${Actions} actions=${[toggleStandby(status, node)]} /></span>
