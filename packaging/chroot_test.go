@@ -55,15 +55,19 @@ func newChroot(t *testing.T, packages ...string) *chroot {
 	return c
 }
 
-// debianBase returns an archive of a minimal Debian with the given packages.
-func debianBase(t *testing.T, packages string) string {
-	t.Helper()
+// cacheDir returns the directory for what takes long to make, and does not change.
+func cacheDir() string {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		cache = "/var/cache"
 	}
+	return filepath.Join(cache, "holdfast-test")
+}
 
-	dir := filepath.Join(cache, "holdfast-test")
+// debianBase returns an archive of a minimal Debian with the given packages.
+func debianBase(t *testing.T, packages string) string {
+	t.Helper()
+	dir := cacheDir()
 	archive := filepath.Join(dir, "debian-"+suite+"-"+runtime.GOARCH+"-"+strings.ReplaceAll(packages, ",", "+")+".tar")
 	if _, err := os.Stat(archive); err == nil {
 		return archive
@@ -167,7 +171,32 @@ func buildPackage(t *testing.T, version string) packages {
 	if out, err := devPackage(version, dist); err != nil {
 		t.Fatalf("./dev package %s: %v\n%s", version, err, out)
 	}
+	return readPackages(t, version, dist)
+}
 
+// releasedPackages returns the packages of an earlier release, as its own commit builds them. They
+// are kept in the user's cache directory.
+func releasedPackages(t *testing.T, version, commit string) packages {
+	t.Helper()
+	dist := filepath.Join(cacheDir(), "packages-"+commit+"-"+runtime.GOARCH)
+	if _, err := os.Stat(dist); err == nil {
+		return readPackages(t, version, dist)
+	}
+
+	// The directory gets its name last, so that an interrupted run leaves no partial one in use.
+	const script = `git -C .. archive "$0" | tar -xC "$1"
+		DIST="$2.tmp" WITHOUT_AWS=1 "$1/dev" package "$3"
+		mv "$2.tmp" "$2"`
+	out, err := exec.Command("bash", "-eo", "pipefail", "-c", script, commit, t.TempDir(), dist, version).CombinedOutput()
+	if err != nil {
+		t.Fatalf("build release %s (a shallow clone needs `git fetch --unshallow`): %v\n%s", version, err, out)
+	}
+	return readPackages(t, version, dist)
+}
+
+// readPackages reads the packages of a version from the directory in which they were built.
+func readPackages(t *testing.T, version, dist string) packages {
+	t.Helper()
 	read := func(name string) []byte {
 		b, err := os.ReadFile(filepath.Join(dist, name))
 		if err != nil {

@@ -25,6 +25,7 @@ overrides:
     recommends: [systemd, nftables]
     suggests: [nfs-common, resource-agents]
     scripts:
+      preinstall: packaging/scripts/preinst
       postinstall: packaging/scripts/postinst
       preremove: packaging/scripts/prerm
       postremove: packaging/scripts/postrm
@@ -50,8 +51,12 @@ contents:
   - {src: packaging/sysusers.d/holdfast.conf, dst: /usr/lib/sysusers.d/holdfast.conf, file_info: {mode: 0644}}
   - {src: packaging/tmpfiles.d/holdfast.conf, dst: /usr/lib/tmpfiles.d/holdfast.conf, file_info: {mode: 0644}}
   - {src: packaging/firewalld/*.xml, dst: /usr/lib/firewalld/services/, file_info: {mode: 0644}}
-  - {src: holdfast.yaml, dst: /etc/holdfast/holdfast.yaml, type: config|noreplace, file_info: {mode: 0644}}
-  - {src: packaging/holdfast.env, dst: /etc/holdfast/holdfast.env, type: config|noreplace, file_info: {mode: 0644}}
+  # rpm leaves an edited file alone without asking. dpkg would ask, so the Debian package owns no file in
+  # /etc, and postinst creates them on the first installation.
+  - {src: holdfast.yaml, dst: /etc/holdfast/holdfast.yaml, type: config|noreplace, packager: rpm, file_info: {mode: 0644}}
+  - {src: packaging/holdfast.env, dst: /etc/holdfast/holdfast.env, type: config|noreplace, packager: rpm, file_info: {mode: 0644}}
+  - {src: holdfast.yaml, dst: /usr/share/holdfast/holdfast.yaml, packager: deb, file_info: {mode: 0644}}
+  - {src: packaging/holdfast.env, dst: /usr/share/holdfast/holdfast.env, packager: deb, file_info: {mode: 0644}}
   - {src: packaging/copyright, dst: /usr/share/doc/holdfast/copyright, packager: deb, file_info: {mode: 0644}}
   - {src: changelog.gz, dst: /usr/share/doc/holdfast/changelog.gz, packager: deb, file_info: {mode: 0644}}
   - {src: CHANGELOG.md, dst: /usr/share/doc/holdfast/NEWS.md, file_info: {mode: 0644}}
@@ -66,7 +71,7 @@ contents:
   - {src: licenses.txt, dst: /usr/share/doc/holdfast/licenses.txt, packager: deb, file_info: {mode: 0644}}
   - {src: licenses.txt, dst: /usr/share/licenses/holdfast/licenses.txt, type: license, packager: rpm, file_info: {mode: 0644}}
   # rpm removes only the directories that a package lists.
-  - {dst: /etc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
+  - {dst: /etc/holdfast, type: dir, file_info: {mode: 0755}}
   - {dst: /usr/share/doc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/doc/holdfast/examples, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/licenses/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}

@@ -9,24 +9,20 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-)
 
-// The commits of the releases. They are named by their hashes, because a clone may have no tags.
-const (
-	release10 = "a7b76af59ead4b7fb2b9beb894f8f79b3f270ad9"
-	release11 = "1f1e11ee927944f7324f850580d87abd326ada23"
+	"holdfast/test/compat"
 )
 
 // previousRelease builds the commit $LAB_PREVIOUS, or else release 1.1.
 func previousRelease(t *testing.T) string {
 	t.Helper()
-	return buildCommit(t, cmp.Or(os.Getenv("LAB_PREVIOUS"), release11))
+	return buildCommit(t, cmp.Or(os.Getenv("LAB_PREVIOUS"), compat.Release11))
 }
 
 // firstRelease builds release 1.0, from which every 1.x release must upgrade directly.
 func firstRelease(t *testing.T) string {
 	t.Helper()
-	return buildCommit(t, release10)
+	return buildCommit(t, compat.Release10)
 }
 
 // buildCommit returns the path of the program that is built from a commit.
