@@ -53,6 +53,9 @@ type Change struct {
 	Findings []Finding `json:"findings,omitempty"`
 	// Mount is the command that mounts an export that was added.
 	Mount string `json:"mount,omitempty"`
+	// PartOf is the enclosing export in whose snapshots, backups and quota the files of an added
+	// export stay, if they do.
+	PartOf string `json:"part_of,omitempty"`
 }
 
 // ApplyRequest replaces the whole configuration atomically.

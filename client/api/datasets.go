@@ -73,8 +73,8 @@ func fraction(used, limit uint64) float64 {
 // deleted claim, to delete them with the claim's last snapshot. They cannot be exported meanwhile.
 const DeletedClaimMark = "csi-claim-deleted"
 
-// Dataset is the files of an export, without those of the exports nested in it. It remains after
-// the export is removed.
+// Dataset is the files of an export, without those of separate exports nested in it. It remains
+// after the export is removed. An export that is only an access rule within another has none.
 type Dataset struct {
 	Path     string `json:"path"`
 	Exported bool   `json:"exported"`

@@ -122,7 +122,7 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 	// Kubernetes claims come and go without an administrator, so the file does not change them.
 	next := spec.WithClaimsOf(&cfg.Spec)
 	planned := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
-	planned.warnings = next.Warnings(&cfg.Spec)
+	planned.warnings = warningsOf(ctx, c, cfg, spec, next)
 	if planned.Changes == nil {
 		planned.Changes = []config.Change{} // JSON must have [], not null
 	}
@@ -133,6 +133,28 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 		}
 	}
 	return planned, nil
+}
+
+// warningsOf returns the drawbacks of applying the file's spec, which results in next. Only the
+// volumes know which nested exports stay part of the enclosing ones, so the cluster is asked if that
+// could make a warning needless.
+func warningsOf(ctx context.Context, c *client.Client, cfg *api.Config, spec, next *config.Spec) []string {
+	warnings := next.Warnings(&cfg.Spec, nil /* sharing */)
+
+	mayShare := map[string]config.Sharing{}
+	for i := range next.Volumes {
+		mayShare[next.Volumes[i].Name] = next.Volumes[i].MayShare()
+	}
+	if slices.Equal(warnings, next.Warnings(&cfg.Spec, mayShare)) {
+		return warnings
+	}
+
+	// The real request reports any error.
+	change, err := c.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Spec: *spec, Force: true, DryRun: true})
+	if err != nil {
+		return warnings
+	}
+	return change.Warnings
 }
 
 // inspect asks the nodes what they lack for the planned changes, and stores their answers in

@@ -14,9 +14,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// canPrompt reports whether a user is there to answer a question.
+func (o *options) canPrompt() bool { return isTerminal(o.in) && isTerminal(o.errOut) }
+
 // prompt asks the user to type a word. asked is false if there is no terminal.
 func (o *options) prompt(ctx context.Context, question string) (word string, asked bool, err error) {
-	if !isTerminal(o.in) || !isTerminal(o.errOut) {
+	if !o.canPrompt() {
 		return "", false, nil
 	}
 

@@ -84,8 +84,11 @@ func newExportAdd(o *options) *cobra.Command {
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
 		Long: `Export a directory of a volume so that clients can mount it. The directory is created if necessary.
-Inside another export, it gets that export's audit setting unless you give --audit. A warning names
-the other protections that end there.
+
+Inside another export, only the new client list applies, so also list that export's clients if they
+are to keep their access. An existing directory stays in that export's snapshots, backups and quota,
+unless you give --quota or --snapshots. It gets that export's audit setting unless you give --audit.
+A warning names the other protections that end there.
 
 ` + clientHelp + `
 
@@ -120,6 +123,10 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 					"omit them, and use chown or chmod on a client", args[0])
 			}
 
+			if err := o.offerOuterClients(cmd, args[0], &export); err != nil {
+				return err
+			}
+
 			request := export
 			request.Audit, err = o.requestedAudit(cmd, export.Audit, args[0], export.Path)
 			if err != nil {
@@ -135,6 +142,9 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			o.warnOfReferral(&export)
 			return o.print(change, func() error {
 				o.sayf("volume %s exports %s", args[0], args[1])
+				if change.PartOf != "" {
+					o.sayf("its files stay in the snapshots, backups and quota of %s", change.PartOf)
+				}
 				o.sayf("on a client, as root: %s", change.Mount)
 				return nil
 			})
@@ -142,9 +152,43 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 	}
 
 	clientFlag(cmd, &entries, "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
-	cmd.Flags().BoolP("yes", "y", false, "confirm the lock of a snapshot schedule")
+	cmd.Flags().BoolP("yes", "y", false, "ask no questions, and confirm the lock of a snapshot schedule")
 	settings.register(o, cmd)
 	return cmd
+}
+
+// offerOuterClients asks a user at a terminal whether the clients of an enclosing export are to be
+// admitted to a new export too, and adds them to its list if so. A script gets the list that it has
+// given, because it may mean to shut them out.
+func (o *options) offerOuterClients(cmd *cobra.Command, name string, export *config.Export) error {
+	if yes, _ := cmd.Flags().GetBool("yes"); yes || !o.canPrompt() {
+		return nil
+	}
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return err
+	}
+	spec, err := volumeOf(cfg, name)
+	if err != nil {
+		return err
+	}
+
+	others := spec.ShutOut(export)
+	if len(others) == 0 {
+		return nil
+	}
+	question := fmt.Sprintf("Only its own client list applies in %s. May the clients of %s (%s) use it too? "+
+		"Type yes or no: ", export.Path, spec.ExportOf(export.Path).Path, clientList(others))
+	word, _, err := o.prompt(cmd.Context(), question)
+	switch {
+	case err != nil:
+		return err
+	case word == "yes":
+		export.Clients = append(export.Clients, others...)
+	case word != "no":
+		return usagef("%q is neither yes nor no: nothing was changed", word)
+	}
+	return nil
 }
 
 // requestedAudit returns the audit setting to send for a new export in the named volume. audit is

@@ -79,7 +79,7 @@ func (set *SetExport) ExportsAfter(spec *config.VolumeSpec) ([]config.Export, er
 		return nil, refuse(CodeInvalid,
 			"%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)",
 			set.Path, spec.Name)
-	case removes && isMirroredOrBackedUp(spec, set.Path):
+	case removes && spec.NamedByJob(set.Path):
 		return nil, refuse(CodeConflict, "a backup job or a mirror of volume %s names %s: remove it from there first",
 			spec.Name, set.Path)
 	case removes:
@@ -96,12 +96,6 @@ func (set *SetExport) ExportsAfter(spec *config.VolumeSpec) ([]config.Export, er
 		return nil, refuse(CodeInvalid, "volume %s: %v", spec.Name, err)
 	}
 	return exports, nil
-}
-
-// isMirroredOrBackedUp reports whether a mirror or a backup job names the export at path.
-func isMirroredOrBackedUp(spec *config.VolumeSpec, path string) bool {
-	namesExport := func(job config.Backup) bool { return slices.Contains(job.Exports, path) }
-	return spec.Mirror(path) != nil || slices.ContainsFunc(spec.Backups, namesExport)
 }
 
 // VolumeSpec returns the configuration of the volume with the given name, or nil.

@@ -299,7 +299,7 @@ func TestNestedExports(t *testing.T) {
 
 	// Snapshots keep the extent of their datasets, until they are gone.
 	for _, exports := range [][]string{{"/out", "/out/in", "/out/old"}, {"/out"}} {
-		if err := node.v.CheckDatasets(exports); !errors.Is(err, cause.Conflict) {
+		if err := node.v.CheckDatasets(exports, nil /* mayShare */); !errors.Is(err, cause.Conflict) {
 			t.Errorf("exports %v: got %v, want Conflict", exports, err)
 		}
 	}

@@ -81,6 +81,7 @@ func (tx *Tx) HandleIn(export uint32, from schema.Handle, inode *schema.Inode) s
 		Ino:    inode.Ino,
 		Gen:    tx.Generation(inode),
 		Via:    tx.meta.Switch.Via(from.Via, inode),
+		Linked: tx.meta.Linked(export, inode),
 	}
 }
 

@@ -57,7 +57,18 @@ func (v *Volume) HasSnapshot(path, name string) (bool, error) {
 }
 
 // CheckDatasets checks an export table against the snapshots; see dataset.Catalog.
-func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckDatasets(exports) }
+func (v *Volume) CheckDatasets(exports []string, mayShare map[string]bool) error {
+	return v.catalog.CheckDatasets(exports, mayShare)
+}
+
+// Sharing selects the paths that share a dataset if they are exported; see dataset.Catalog.
+func (v *Volume) Sharing(paths []string) ([]string, error) { return v.catalog.Sharing(paths) }
+
+// Unfilled reports whether a directory could receive a whole export; see dataset.Catalog.
+func (v *Volume) Unfilled(path string) (bool, error) { return v.catalog.Unfilled(path) }
+
+// GivesWay reports whether an empty export yields to a transfer's file; see dataset.Catalog.
+func (v *Volume) GivesWay(path string) (bool, error) { return v.catalog.GivesWay(path) }
 
 // CheckVacant checks that a path could be created; see dataset.Catalog.
 func (v *Volume) CheckVacant(path string) error { return v.catalog.CheckVacant(path) }
@@ -112,17 +123,21 @@ func (v *Volume) FindPaths(
 	return finder.Find(&v.base, inos, search)
 }
 
-// CheckExportPath returns an error if an export with that path would be left out of the table,
-// because a component of the path exists and is not a directory.
-func (v *Volume) CheckExportPath(path string) (err error) {
+// CheckExport returns an error if a new export would be left out of the table, because a component
+// of its path exists and is not a directory, or because a transfer may still bring its directory.
+func (v *Volume) CheckExport(spec *schema.ExportSpec) (err error) {
 	v.View(func(tx *Tx) {
 		tx.meta.Internal = true // The lookups must see the current files, even during a transfer.
-		err = tx.checkExportPath(path)
+		if outer := tx.datasets.AwaitedTransfer(spec); outer != nil {
+			err = fmt.Errorf("%w, and the export starts when that has ended", outer.CheckIdle())
+			return
+		}
+		err = tx.checkExportPath(spec.Path)
 	})
 	return err
 }
 
-// checkExportPath implements CheckExportPath. It stops at the first component that it cannot find.
+// checkExportPath checks the components of a path. It stops at the first component that it cannot find.
 func (tx *Tx) checkExportPath(path string) error {
 	inode, status := tx.meta.Newest(schema.RootIno)
 	if status != nfsstatus.OK {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
@@ -42,6 +43,9 @@ type ExportIdentity struct {
 	Path  string     `json:"path"`
 	Root  schema.Ino `json:"root"`
 	Since uint64     `json:"since"`
+
+	MayShare     bool `json:"may_share,omitempty"`
+	SubtreeCheck bool `json:"subtree_check,omitempty"`
 }
 
 // Identity returns the volume's identity, which includes the secret of its file handles.
@@ -49,7 +53,13 @@ func (v *Volume) Identity() (id Identity, err error) {
 	err = v.base.Inspect(func(tx *txn.Tx) error {
 		id = Identity{ID: v.ID(), Applied: v.base.State.Applied, NextIno: v.base.State.NextIno, Clients: v.Clients()}
 		for _, export := range tx.Exports() {
-			id.Exports = append(id.Exports, ExportIdentity{Path: export.Path, Root: export.Root, Since: export.Since})
+			id.Exports = append(id.Exports, ExportIdentity{
+				Path:         export.Path,
+				Root:         export.Root,
+				Since:        export.Since,
+				MayShare:     export.MayShare,
+				SubtreeCheck: export.SubtreeCheck,
+			})
 		}
 
 		if former := tx.Switch.Predecessor; former != nil {
@@ -164,23 +174,43 @@ func (r *Restorer) Finish() (*Volume, error) {
 func (r *Restorer) restoreExports(tx *Tx) error {
 	tx.transfers.FinishRestore()
 
+	checksSubtrees := tx.Version() >= clusterversion.SharedDatasets
+
 	var specs []schema.ExportSpec
-	since := map[string]uint64{}
+	former := map[string]ExportIdentity{}
 	for _, export := range r.former.Exports {
 		// An export whose directory was not restored is left out.
 		if _, status := tx.meta.Newest(export.Root); status == nfsstatus.OK {
-			specs = append(specs, schema.ExportSpec{Path: export.Path})
-			since[export.Path] = export.Since
+			specs = append(specs, schema.ExportSpec{Path: export.Path, MayShare: export.MayShare && checksSubtrees})
+			former[export.Path] = export
 		}
 	}
 
 	err := tx.datasets.SetExports(schema.EncodeExports(specs))
 
+	// Without the subtree check, the old handles of an export could reach into a nested one.
+	unconfined := map[string]bool{}
+	for _, export := range r.former.Exports {
+		if export.SubtreeCheck && !checksSubtrees {
+			unconfined[export.Path] = true
+			for dir := range schema.Ancestors(export.Path) {
+				unconfined[dir] = true
+			}
+		}
+	}
+
 	// SetExports takes the exports for new. Since is part of the seal of each handle, so it must
 	// get its former value back.
 	table := slices.Clone(tx.meta.Exports())
 	for i := range table {
-		table[i].Since = since[table[i].Path]
+		export := &table[i]
+		was := former[export.Path]
+		if unconfined[export.Path] {
+			export.Since = was.Since + 1
+			continue
+		}
+		export.Since = was.Since
+		export.SubtreeCheck = export.SubtreeCheck || was.SubtreeCheck
 	}
 	tx.meta.PutExports(table)
 	return err

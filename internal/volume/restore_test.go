@@ -30,13 +30,24 @@ func (s *site) sendLive(path string, yield func(changes []snapdiff.Change) error
 // successor restores the current files, and then loses what was not synced.
 func (s *site) successor() *site {
 	s.t.Helper()
+	return s.successorAt(takeOver.Version)
+}
+
+// successorAt is like successor, in a cluster with the given version.
+func (s *site) successorAt(version uint32) *site {
+	s.t.Helper()
+	epoch := takeOver
+	epoch.Version = version
 	identity, err := s.v.Identity()
 	check(s.t, err)
 
 	next := newSite(s.t)
-	restorer, err := NewRestorer(Config{Store: next.mem}, &identity, takeOver)
+	restorer, err := NewRestorer(Config{Store: next.mem}, &identity, epoch)
 	check(s.t, err)
 	for _, export := range identity.Exports {
+		if sharing, _ := s.v.Sharing([]string{export.Path}); export.MayShare && len(sharing) > 0 {
+			continue // A backup has its files in the enclosing export.
+		}
 		check(s.t, s.sendLive(export.Path, func(changes []snapdiff.Change) error {
 			return restorer.Put(export.Path, changes)
 		}))

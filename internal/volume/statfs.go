@@ -36,6 +36,7 @@ func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(ni
 
 // OwnerUsage returns the usage and the limit of one user or group in an export.
 func (tx *Tx) OwnerUsage(export schema.Export, kind schema.OwnerKind, id uint32) schema.OwnerUsage {
+	export = tx.quotaHolder(export)
 	key := schema.OwnerKey(export.Root, kind, id)
 	return schema.OwnerUsage{
 		Kind:  kind,
@@ -45,10 +46,24 @@ func (tx *Tx) OwnerUsage(export schema.Export, kind schema.OwnerKind, id uint32)
 	}
 }
 
+// quotaHolder returns the export whose quotas apply in an export. That is the export itself, unless
+// it shares the dataset of an enclosing one.
+func (tx *Tx) quotaHolder(export schema.Export) schema.Export {
+	shared := tx.meta.Datasets.SharedBy(&export)
+	if shared == nil {
+		return export
+	}
+	if outer, ok := tx.Handles().Export(exportfs.ID(shared.Path)); ok && outer.Root == shared.Root {
+		return outer
+	}
+	return export
+}
+
 // ExportStat is like FSStat, but takes the quota of an export into account.
 func (tx *Tx) ExportStat(exportID uint32) FSStat {
 	stat := tx.FSStat()
 	export, ok := tx.Handles().Export(exportID)
+	export = tx.quotaHolder(export)
 	if !ok || export.Quota.Total == (exportfs.Usage{}) {
 		return stat
 	}

@@ -131,7 +131,15 @@ func (tx *Tx) Resolve(h schema.Handle, rule exportfs.Rule) (*schema.Inode, nfsst
 	if rule.NoSnapshotDir && h.Ino.IsVirtual() {
 		return nil, nfsstatus.ErrStale
 	}
-	return tx.Inode(h.Ino, h.Gen)
+
+	inode, status := tx.Inode(h.Ino, h.Gen)
+	if status != nfsstatus.OK {
+		return nil, status
+	}
+	if status := tx.meta.CheckSubtree(h, inode); status != nfsstatus.OK {
+		return nil, status
+	}
+	return inode, nfsstatus.OK
 }
 
 // Inode returns an inode as clients see it, or ErrStale if there is none. gen is the result of

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/wire/nfsclient"
 )
 
 var volumeActions = []action{
@@ -26,6 +27,7 @@ var volumeActions = []action{
 	{name: "drill", weight: 1, do: drill},
 	{name: "release a client", weight: 1, do: releaseClient},
 	{name: "add an export", weight: 5, do: addExport},
+	{name: "export a subdirectory", weight: 2, do: exportSubdirectory},
 	{name: "change the guest's access", weight: 10, do: changeAccess},
 	{name: "remove an export", weight: 2, do: removeExport},
 }
@@ -276,6 +278,41 @@ func addExport(t *turn) {
 	if added := t.addToModel(v, path, guest, result); added != nil && !added.pending {
 		t.checkWritable(v, added)
 	}
+}
+
+// exportSubdirectory exports a directory that snapshots and backups may contain, and removes that
+// export again. The files around it must not notice.
+func exportSubdirectory(t *turn) {
+	// Before an upgrade is final, all handles of the outer export would become stale.
+	v := t.ownVolume()
+	if v == nil || t.layout.version != 0 {
+		return
+	}
+
+	outer := v.data()
+	name := t.newName("sub")
+	var dir nfsclient.Handle
+	err := t.asAuditor(v.address, outer.path, clientTimeout, func(s session) (err error) {
+		dir, err = s.Mkdir(s.ctx, s.Root(), name, 0o777)
+		return err
+	})
+	if err != nil {
+		return
+	}
+
+	inner := outer.path + "/" + name
+	added := t.onVolume(v, "export", "add", v.name, inner, "--client", "192.0.2.1")
+	if added.ok {
+		err := t.asAuditor(v.address, outer.path, clientTimeout, func(s session) error {
+			_, err := s.GetAttr(s.ctx, dir)
+			return err
+		})
+		if err == nil && !strings.Contains(added.errOut, "do not see it yet") {
+			t.fail(ruleAccess, "an old handle still reaches %s of %s, whose export does not admit the client", inner, v.name)
+		}
+		_ = t.read(v, outer, clientTimeout) // It fails the story if files are lost.
+	}
+	t.onVolume(v, "export", "remove", v.name, inner)
 }
 
 // addToModel records a new export, and returns it unless its command has failed.

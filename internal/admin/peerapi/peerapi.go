@@ -159,6 +159,9 @@ type BlocksOptions struct {
 type ExportsChange struct {
 	Add    []string `json:"add,omitempty"`
 	Remove []string `json:"remove,omitempty"`
+	// MayShare lists all exports that need no dataset of their own after the change, also those
+	// that it does not touch. It is empty before clusterversion.SharedDatasets.
+	MayShare []string `json:"may_share,omitempty"`
 }
 
 // ExportsSurvey selects paths of an ExportsChange.
@@ -167,6 +170,8 @@ type ExportsSurvey struct {
 	Existing []string `json:"existing,omitzero"`
 	// Detached lists the removed paths whose files would stay out of an enclosing export.
 	Detached []string `json:"detached,omitzero"`
+	// Sharing lists the paths of MayShare whose files are, or stay, part of an enclosing export.
+	Sharing []string `json:"sharing,omitzero"`
 }
 
 // Paths lists paths in a volume.

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -103,9 +104,13 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 
 	// This must be found out before the change creates the directory.
 	warnings := w.directoryWarnings(ctx, set.Volume, surveyed(&volume.Spec, set))
+	if set.Add {
+		warnings = append(warnings, w.shutOutWarnings(ctx, &volume.Spec, set.Export)...)
+	}
 	if dryRun {
 		change, err := w.dryRun(ctx, set.Base, cluster.Command{SetExport: set})
-		change.Warnings = append(w.exportWarnings(ctx, &volume.Spec, set), warnings...)
+		sharing := w.sharingAfter(ctx, &volume.Spec, set)
+		change.Warnings = append(w.exportWarnings(ctx, &volume.Spec, set, sharing), warnings...)
 		return change, err
 	}
 
@@ -114,6 +119,24 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		change.Warnings = append(change.Warnings, warnings...)
 	}
 	return change, err
+}
+
+// shutOutWarnings names the clients that a new export in another one takes an existing directory
+// from. If the leader cannot be asked, the directory is assumed to exist.
+func (w Volumes) shutOutWarnings(ctx context.Context, before *config.VolumeSpec, export *config.Export) []string {
+	warnings := before.ShutOutWarnings(export)
+	if len(warnings) == 0 || export.IsClaim() {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	question := peerapi.ExportsChange{Add: []string{export.Path}}
+	survey, err := onLeader(ctx, w.Env, peerapi.OpSurveyExports, before.Name, question)
+	if err == nil && len(survey.Existing) == 0 {
+		return nil
+	}
+	return warnings
 }
 
 // surveyed returns the part of a change to one export that directoryWarnings must examine.
@@ -187,18 +210,23 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 		}
 	}
 
-	// Result fails if the cluster would refuse the command.
-	if _, err := set.ExportsAfter(spec); err != nil {
+	after, err := specAfter(spec, set)
+	if err != nil {
 		return err
 	}
+	return w.checkDatasets(ctx, spec, after)
+}
 
-	switch {
-	case set.Add:
-		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Add: []string{set.Path}})
-	case removes:
-		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Remove: []string{set.Path}})
+// specAfter returns a volume's configuration after a change to one export. It fails if the cluster
+// would refuse the change.
+func specAfter(before *config.VolumeSpec, set *cluster.SetExport) (*config.VolumeSpec, error) {
+	exports, err := set.ExportsAfter(before)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	after := *before
+	after.Exports = exports
+	return &after, nil
 }
 
 // commitExport executes a change to one export, and waits briefly until clients see it. before is
@@ -207,6 +235,8 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 func (w Volumes) commitExport(
 	ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport,
 ) (api.Change, error) {
+	// The change creates directories and separates files, so the volume is asked before it.
+	sharing := w.sharingAfter(ctx, before, set)
 	change, err := w.doAt(ctx, set.Base, cluster.Command{SetExport: set})
 	if err != nil {
 		return change, err
@@ -218,9 +248,12 @@ func (w Volumes) commitExport(
 		after := *before
 		after.Exports = append(slices.Clone(before.Exports), *set.Export)
 		change.Mount = after.MountCommand(set.Path, w.serverNames(ctx, before.Name))
+		if holder := after.Holder(set.Export, sharing); holder.Path != set.Path {
+			change.PartOf = holder.Path
+		}
 	}
 
-	change.Warnings = w.exportWarnings(ctx, before, set)
+	change.Warnings = w.exportWarnings(ctx, before, set, sharing)
 
 	limited, cancel := context.WithTimeout(ctx, effectTimeout+pace.From(ctx).Slack())
 	defer cancel()
@@ -239,14 +272,14 @@ func (w Volumes) commitExport(
 }
 
 // exportWarnings returns the drawbacks of a change to one export of the volume before.
-func (w Volumes) exportWarnings(ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport) []string {
+func (w Volumes) exportWarnings(
+	ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport, sharing config.Sharing,
+) []string {
 	var warnings []string
 
 	// checkExport has already reported any error.
-	if exports, err := set.ExportsAfter(before); err == nil {
-		after := *before
-		after.Exports = exports
-		warnings = append(after.NestingWarnings(before), w.volumeReferralWarnings(ctx, before, &after)...)
+	if after, err := specAfter(before, set); err == nil {
+		warnings = append(after.NestingWarnings(before, sharing), w.volumeReferralWarnings(ctx, before, after)...)
 	}
 
 	if set.Export != nil && extendsLock(before, *set.Export) {
@@ -259,26 +292,65 @@ func (w Volumes) exportWarnings(ctx context.Context, before *config.VolumeSpec, 
 // remain changeable, so the change then proceeds.
 const checkTimeout = 2 * time.Second
 
-// checkDatasets refuses a change of exports that conflicts with a volume's snapshots. If the leader
-// cannot be asked, the change passes, and the status reports any conflict later.
-func (w Volumes) checkDatasets(ctx context.Context, name string, change peerapi.ExportsChange) error {
-	if len(change.Add)+len(change.Remove) == 0 {
+// checkDatasets refuses a change of a volume's configuration that conflicts with its snapshots. If
+// the leader cannot be asked, the change passes, and the status reports any conflict later.
+func (w Volumes) checkDatasets(ctx context.Context, old, next *config.VolumeSpec) error {
+	mayShare := w.mayShare(ctx, next)
+	change := peerapi.ExportsChange{
+		Add:      pathsOnlyIn(next, old),
+		Remove:   pathsOnlyIn(old, next),
+		MayShare: mayShare.Paths(),
+	}
+	stopsSharing := slices.ContainsFunc(w.mayShare(ctx, old).Paths(), func(path string) bool { return !mayShare[path] })
+	if len(change.Add)+len(change.Remove) == 0 && !stopsSharing {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 
-	_, err := onLeader(ctx, w.Env, peerapi.OpCheckExports, name, change)
-	if apiserver.StatusOf(err) == http.StatusConflict {
-		return conflict("nothing was changed in volume %s: %v", name, err)
+	_, err := onLeader(ctx, w.Env, peerapi.OpCheckExports, next.Name, change)
+	if apiserver.StatusOf(err) != http.StatusConflict {
+		return nil
 	}
-	return nil
+	if len(mayShare) == 0 && len(next.MayShare()) > 0 {
+		return conflict("nothing was changed in volume %s: %v. An export can share them only once you have run "+
+			"`holdfast finalize-upgrade`", next.Name, err)
+	}
+	return conflict("nothing was changed in volume %s: %v", next.Name, err)
 }
 
-// exportsChange compares the paths that two configurations export.
-func exportsChange(old, next *config.VolumeSpec) peerapi.ExportsChange {
-	return peerapi.ExportsChange{Add: pathsOnlyIn(next, old), Remove: pathsOnlyIn(old, next)}
+// mayShare is config.VolumeSpec.MayShare, but empty until an upgrade has been finalized.
+func (w Volumes) mayShare(ctx context.Context, spec *config.VolumeSpec) config.Sharing {
+	state, err := w.Cluster.State(ctx)
+	if err != nil || state.Version < clusterversion.SharedDatasets {
+		return nil
+	}
+	return spec.MayShare()
+}
+
+// sharing asks a volume's leader which exports are part of an enclosing one in old, or stay so in
+// next. If it cannot be asked, none seems to, which only adds warnings.
+func (w Volumes) sharing(ctx context.Context, old, next *config.VolumeSpec) config.Sharing {
+	candidates := slices.Concat(w.mayShare(ctx, old).Paths(), w.mayShare(ctx, next).Paths())
+	if len(candidates) == 0 {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	question := peerapi.ExportsChange{MayShare: config.SharingOf(candidates).Paths()}
+	survey, _ := onLeader(ctx, w.Env, peerapi.OpSurveyExports, next.Name, question)
+	return config.SharingOf(survey.Sharing)
+}
+
+// sharingAfter is like sharing for a change to one export.
+func (w Volumes) sharingAfter(ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport) config.Sharing {
+	after, err := specAfter(before, set)
+	if err != nil {
+		return nil
+	}
+	return w.sharing(ctx, before, after)
 }
 
 // pathsOnlyIn returns the paths that spec exports and other does not.
@@ -324,6 +396,11 @@ func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Chan
 		return api.Change{}, err
 	}
 
+	holder := path
+	if exported {
+		holder = volume.Spec.Holder(volume.Spec.Export(path), w.sharing(ctx, &volume.Spec, &volume.Spec)).Path
+	}
+
 	// The deletion must not stop halfway because the caller has gone.
 	ctx = context.WithoutCancel(ctx)
 	change := api.Change{Revision: state.Revision}
@@ -360,6 +437,13 @@ func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Chan
 		return change, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
 	}
 
+	if holder != path {
+		change.Warnings = append(change.Warnings, fmt.Sprintf(
+			"volume %s: any snapshots and backups of %s still have the files of %s, for the clients of %[2]s too",
+			name, holder, path))
+		w.recordEvent(ctx, name, "the files of %s were deleted", path)
+		return change, nil
+	}
 	w.recordEvent(ctx, name, "the files and snapshots of %s were deleted", path)
 	return change, nil
 }
@@ -395,9 +479,11 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		return err
 	}
 
-	// Only a dataset may be deleted. Anything else at the path is an ordinary file or directory of
-	// the clients, even if an export that is not in effect has the same path.
-	if !slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Path == path }) {
+	// Only a dataset or the directory of an export may be deleted. Anything else at the path is an
+	// ordinary file or directory of the clients, even if an export that is not in effect has the
+	// same path.
+	isDataset := slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Path == path })
+	if !isDataset && !w.sharing(ctx, spec, spec)[path] {
 		if exported {
 			return conflict(
 				"nothing was deleted, because the export %s is not in effect: remove it without --delete-data", path)

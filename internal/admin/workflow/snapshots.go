@@ -12,7 +12,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
-	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -38,7 +37,8 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 	}
 
 	if request.Path != "" {
-		if err := w.refuseMirror(ctx, name, request.Path); err != nil {
+		// An export that shares the dataset of another may get its own by this command.
+		if err := w.refuseMirror(ctx, name, request.Path); ignoreNotFound(err) != nil {
 			return nil, err
 		}
 		create.Paths = []string{request.Path}
@@ -457,8 +457,11 @@ func (w Volumes) exportClone(
 		if _, err := onLeader(ctx, w.Env, api.OpDatasets, set.Volume, api.DatasetOptions{Path: set.Path}); err != nil {
 			return api.Change{}, err
 		}
-		if err := w.checkDatasets(ctx, set.Volume, peerapi.ExportsChange{Add: []string{set.Path}}); err != nil {
-			return api.Change{}, err
+		// The cluster reports why it refuses the export, if it does.
+		if after, err := specAfter(before, set); err == nil {
+			if err := w.checkDatasets(ctx, before, after); err != nil {
+				return api.Change{}, err
+			}
 		}
 		return w.commitExport(ctx, before, set)
 	})

@@ -121,7 +121,7 @@ func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Cha
 	change := api.Change{NewAddresses: []string{request.Spec.Name}}
 	err := w.addVolume(ctx, &request, &change)
 
-	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil /* old */)...)
+	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil /* old */, nil /* sharing */)...)
 	change.Warnings = append(change.Warnings, w.volumeReferralWarnings(ctx, nil /* before */, &request.Spec)...)
 
 	// Compared with an empty volume, every lock is new.
@@ -423,13 +423,15 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 
 	var moved []*config.VolumeSpec
 	var ofDirectories []string
+	sharing := map[string]config.Sharing{}
 	for i := range next.Volumes {
 		spec := &next.Volumes[i]
 		before := old.Volume(spec.Name)
 		if before != nil {
-			if err := w.checkDatasets(ctx, spec.Name, exportsChange(before, spec)); err != nil {
+			if err := w.checkDatasets(ctx, before, spec); err != nil {
 				return change, err
 			}
+			sharing[spec.Name] = w.sharing(ctx, before, spec)
 			merged := slices.DeleteFunc(pathsOnlyIn(before, spec), func(path string) bool {
 				return !isNested(spec, path)
 			})
@@ -449,7 +451,8 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	}
 
 	warnings, err := w.checkServe(ctx, force, moved...)
-	change.Warnings = slices.Concat(warnings, ofDirectories, next.Warnings(old), w.referralWarnings(ctx, old, next))
+	change.Warnings = slices.Concat(warnings, ofDirectories, next.Warnings(old, sharing),
+		w.referralWarnings(ctx, old, next))
 	return change, err
 }
 

@@ -442,6 +442,9 @@ func (b *backupJob) covers(info *dataset.Info, covered map[string][]dataset.Snap
 	// them.
 	formerExport := !info.Exported && info.Problem != ""
 	if formerExport && !incoming {
+		if info.HoldsExport && len(b.spec.Exports) == 0 {
+			return true // It still has the files of an export that was nested in it.
+		}
 		return isBelowAny(info.Path, slices.Collect(maps.Keys(covered)))
 	}
 

@@ -214,6 +214,16 @@ func (o openVolume) Identity() (volume.Identity, error) {
 	return whileOpen(o, o.replica.Volume.Identity)
 }
 
+// Unfilled implements Volume.
+func (o openVolume) Unfilled(path string) (bool, error) {
+	return whileOpen(o, func() (bool, error) { return o.replica.Volume.Unfilled(path) })
+}
+
+// GivesWay implements Volume.
+func (o openVolume) GivesWay(path string) (bool, error) {
+	return whileOpen(o, func() (bool, error) { return o.replica.Volume.GivesWay(path) })
+}
+
 // CheckVacant implements Volume.
 func (o openVolume) CheckVacant(path string) error {
 	return o.replica.Use(o.ctx, func(context.Context) error { return o.replica.Volume.CheckVacant(path) })

@@ -58,6 +58,8 @@ type Volume interface {
 	Dataset(path string) (dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
 	CheckVacant(path string) error
+	Unfilled(path string) (bool, error)
+	GivesWay(path string) (bool, error)
 	Browse(ctx context.Context, path string, read func(*browse.View) error) error
 	Identity() (volume.Identity, error)
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
@@ -793,4 +795,14 @@ func Classify(err error) error {
 		return cause.Errorf(cause.NotFound, "%v", err)
 	}
 	return cause.Final(err)
+}
+
+// isFilled is like hasFiles for a dataset, but ignores the directories that exist only for the sake
+// of empty nested exports, which a transfer replaces.
+func (js *Jobs) isFilled(info *dataset.Info) bool {
+	if !hasFiles(info.Usage) {
+		return false
+	}
+	unfilled, err := js.Volume.Unfilled(info.Path)
+	return err != nil || !unfilled
 }

@@ -204,7 +204,7 @@ func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request
 	}
 
 	// A transfer without a base needs an empty export.
-	hasOwnFiles := info.Transfer == nil && hasFiles(info.Usage)
+	hasOwnFiles := info.Transfer == nil && m.isFilled(info)
 	if info.MatchingSnapshotID != "" || hasOwnFiles {
 		return conflict("%s has files, but no snapshot in common with its source: mirror into an empty export",
 			request.Export)

@@ -103,13 +103,16 @@ func (js *Jobs) Restore(
 		if err != nil {
 			return err
 		}
-		return js.finishParts(ctx, parts, &result)
+		if err := js.finishParts(ctx, parts, &result); err != nil {
+			return err
+		}
+		result.Missing = js.missingExports(ctx, reader, parts, destinationOf(&request), &result)
+		return nil
 	}
 	if err := js.read(ctx, &request.BackupSource, restore); err != nil {
 		return result, err
 	}
 
-	result.Missing = js.missingExports(destinationOf(&request), &result)
 	result.Complete = len(result.Lost) == 0
 	if result.Complete {
 		what := cmp.Or(request.To, request.Path, "the exports were")
@@ -217,18 +220,30 @@ func (js *Jobs) finishParts(ctx context.Context, parts []part, result *api.Resto
 }
 
 // missingExports returns the exports at or below destination that were neither restored nor lost.
-func (js *Jobs) missingExports(destination string, result *api.RestoredBackup) (missing []string) {
+func (js *Jobs) missingExports(
+	ctx context.Context, reader *repository.Reader, parts []part, destination string, result *api.RestoredBackup,
+) (missing []string) {
 	for _, export := range js.Spec().Exports {
 		if !contains(destination, export.Path) || slices.Contains(result.Paths, export.Path) {
 			continue
 		}
 
 		lost := slices.ContainsFunc(result.Lost, func(loss api.BackupLoss) bool { return loss.Path == export.Path })
-		if !lost {
+		inOuter := slices.ContainsFunc(parts, func(piece part) bool { return piece.brings(ctx, reader, export.Path) })
+		if !lost && !inOuter {
 			missing = append(missing, export.Path)
 		}
 	}
 	return missing
+}
+
+// brings reports whether the part has a file for a path below its destination.
+func (p *part) brings(ctx context.Context, reader *repository.Reader, target string) bool {
+	if p.damage != nil || !exportfs.IsBelow(target, p.destination) {
+		return false
+	}
+	inExport := path.Join("/", p.source.Path, strings.TrimPrefix(target, p.destination))
+	return reader.Check(ctx, repository.Selection{Export: p.source.Export, Path: inExport}) == nil
 }
 
 // lossWarnings compares the protections of a part's destination with those that the export from
@@ -408,7 +423,7 @@ func (js *Jobs) checkReceiver(ctx context.Context, reader *repository.Reader, pi
 		return js.errOccupied(info)
 	}
 
-	if info.Transfer == nil && hasFiles(info.Usage) {
+	if info.Transfer == nil && js.isFilled(info) {
 		err := fmt.Errorf("%s is not empty", piece.destination)
 		isNested := func(export config.Export) bool { return exportfs.IsBelow(export.Path, piece.destination) }
 		if slices.ContainsFunc(js.Spec().Exports, isNested) {
@@ -440,6 +455,10 @@ func (js *Jobs) checkNested(ctx context.Context, reader *repository.Reader, piec
 	for _, info := range all {
 		isChild := info.Path != piece.destination && path.Dir(info.Path) == piece.destination
 		if !isChild {
+			continue
+		}
+
+		if givesWay, _ := js.Volume.GivesWay(info.Path); givesWay {
 			continue
 		}
 

@@ -110,7 +110,11 @@ func (s *Successor) Fill(
 		}
 	}
 
-	isRestored := func(export string) bool { return slices.Contains(result.Paths, export) }
+	parts := splitByExport(result.Paths, "/", "/")
+	isRestored := func(export string) bool {
+		inOuter := slices.ContainsFunc(parts, func(piece part) bool { return piece.brings(ctx, s.backup, export) })
+		return inOuter || slices.Contains(result.Paths, export)
+	}
 	result.Missing = slices.DeleteFunc(s.Spec.ExportPaths(), isRestored)
 	result.Complete = len(result.Lost) == 0
 	return result, nil

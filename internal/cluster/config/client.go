@@ -53,3 +53,11 @@ func splitClient(text string) (match, options string) {
 func (c Client) String() string {
 	return strings.TrimSuffix(c.Match+"("+strings.Join(c.Options, ",")+")", "()")
 }
+
+// Flag returns the entry as the flag --client takes it.
+func (c Client) Flag() string {
+	if len(c.Options) == 0 {
+		return c.Match
+	}
+	return c.Match + ":" + strings.Join(c.Options, ",")
+}

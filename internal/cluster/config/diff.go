@@ -90,12 +90,13 @@ func Diff(old, next *Spec) []Change {
 	return d.changes
 }
 
-// Warnings returns the drawbacks of replacing old with s that need no confirmation.
-func (s *Spec) Warnings(old *Spec) []string {
+// Warnings returns the drawbacks of replacing old with s that need no confirmation. For
+// sharing, see NestingWarnings.
+func (s *Spec) Warnings(old *Spec, sharing map[string]Sharing) []string {
 	// From this tick on, a failover keeps clients waiting for seconds.
 	const longTick = Duration(200 * time.Millisecond)
 
-	warnings := s.NestingWarnings(old)
+	warnings := s.NestingWarnings(old, sharing)
 	if s.Tick >= longTick && s.Tick != old.Tick {
 		timing := Timing{Tick: s.Tick}
 		warnings = append(warnings, fmt.Sprintf(

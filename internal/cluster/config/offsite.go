@@ -72,7 +72,7 @@ type Retention struct {
 // Mirror pairs an export with one in another cluster. Both clusters have such an entry. The side
 // that is writable sends its changes, and `holdfast mirror promote` and `demote` choose that side.
 type Mirror struct {
-	// Export is the export in this cluster. Exports that are nested in it are not part of the
+	// Export is the export in this cluster. Nested exports with separate files are not part of the
 	// mirror.
 	Export string `json:"export" required:"true"`
 	// Accept is the name of the certificate with which the other cluster may send changes here.

@@ -52,7 +52,8 @@ func (e *Export) InheritAudit(origins ...*Export) {
 // LossWarnings returns a warning if files of the export from lose protections in the export to.
 // from may be nil.
 func (v *VolumeSpec) LossWarnings(from, to *Export) []string {
-	return v.lossWarnings(from, to, lostProtections(v, from, v, to))
+	apart := &nesting{VolumeSpec: v}
+	return v.lossWarnings(from, to, lostProtections(apart, from, apart, to))
 }
 
 // lossWarnings puts a result of lostProtections into one warning, or returns nil if it is empty.
@@ -67,13 +68,16 @@ func (v *VolumeSpec) lossWarnings(from, to *Export, lost []string) []string {
 
 // NestingWarnings describes the protections that end at the boundary of a nested export in v,
 // unless they already did in old, and those that end because a nested export was removed. old is
-// nil for a new volume.
-func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
+// nil for a new volume. sharing has the exports whose files are part of an enclosing one in old, or
+// stay so in v.
+func (v *VolumeSpec) NestingWarnings(old *VolumeSpec, sharing Sharing) []string {
 	if old == nil {
 		old = new(VolumeSpec)
 	}
 	before := indexExports(old)
 	after := indexExports(v)
+	was := &nesting{VolumeSpec: old, exports: before, sharing: sharing}
+	is := &nesting{VolumeSpec: v, exports: after, sharing: sharing}
 
 	// The files of a removed export come under the innermost export around it.
 	var warnings []string
@@ -83,7 +87,7 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 			continue
 		}
 		if outers := after.above(removed.Path); len(outers) > 0 {
-			lost := lostProtections(old, removed, v, outers[0])
+			lost := lostProtections(was, removed, is, outers[0])
 			warnings = append(warnings, v.lossWarnings(removed, outers[0], lost)...)
 		}
 	}
@@ -93,8 +97,8 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 	for i := range v.Exports {
 		inner := &v.Exports[i]
 		for _, outer := range after.above(inner.Path) {
-			known := lostProtections(old, before[outer.Path], old, before[inner.Path])
-			lost := slices.DeleteFunc(lostProtections(v, outer, v, inner), func(setting string) bool {
+			known := lostProtections(was, before[outer.Path], was, before[inner.Path])
+			lost := slices.DeleteFunc(lostProtections(is, outer, is, inner), func(setting string) bool {
 				return slices.Contains(known, setting)
 			})
 			warnings = append(warnings, v.lossWarnings(outer, inner, lost)...)
@@ -109,12 +113,12 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 	return warnings
 }
 
-// NestingWarnings returns VolumeSpec.NestingWarnings for all volumes.
-func (s *Spec) NestingWarnings(old *Spec) []string {
+// NestingWarnings returns VolumeSpec.NestingWarnings for all volumes. sharing is by volume.
+func (s *Spec) NestingWarnings(old *Spec, sharing map[string]Sharing) []string {
 	var warnings []string
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		warnings = append(warnings, v.NestingWarnings(old.Volume(v.Name))...)
+		warnings = append(warnings, v.NestingWarnings(old.Volume(v.Name), sharing[v.Name])...)
 	}
 	return warnings
 }
@@ -146,7 +150,7 @@ func (x exportIndex) above(dir string) []*Export {
 // lostProtections names the protections that source has in the configuration old, and that
 // destination lacks in next. There are none if either export is nil, or is a referral and so has no
 // files.
-func lostProtections(old *VolumeSpec, source *Export, next *VolumeSpec, destination *Export) []string {
+func lostProtections(old *nesting, source *Export, next *nesting, destination *Export) []string {
 	if source == nil || destination == nil {
 		return nil
 	}
@@ -162,6 +166,14 @@ func lostProtections(old *VolumeSpec, source *Export, next *VolumeSpec, destinat
 	if looser(destination.Limit.Ops, source.Limit.Ops) || looser(destination.Limit.Bytes, source.Limit.Bytes) {
 		lost = append(lost, "limit "+source.Limit.String())
 	}
+
+	// The other protections concern the files, and not the way in which clients reach them.
+	source = old.holder(source)
+	destination = next.holder(destination)
+	if source.Path == destination.Path {
+		return lost
+	}
+
 	if destination.Quota.looserThan(&source.Quota) {
 		lost = append(lost, "the quota")
 	}

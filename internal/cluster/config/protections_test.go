@@ -67,7 +67,7 @@ func TestNestingWarnings(t *testing.T) {
 			"removed and kept": {with("/a+", "/a/b/c+"), with("/a+"), ""},
 			"unrelated":        {with("/a+", "/a/b/c"), with("/a+", "/a/b/c", "/ab"), ""},
 		} {
-			got := strings.Join(c.next.NestingWarnings(c.old), "\n")
+			got := strings.Join(c.next.NestingWarnings(c.old, nil /* sharing */), "\n")
 			if !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 				t.Errorf("%s, %s: got %q, want %q", name, change, got, c.want)
 			}

@@ -72,7 +72,7 @@ func TestLongTickWarning(t *testing.T) {
 		{old: time.Second},
 	} {
 		next := Spec{Tick: Duration(tt.next)}
-		if got := next.Warnings(&Spec{Tick: Duration(tt.old)}); len(got) != tt.want {
+		if got := next.Warnings(&Spec{Tick: Duration(tt.old)}, nil /* sharing */); len(got) != tt.want {
 			t.Errorf("from %v to %v: got %q, want %d warnings", tt.old, tt.next, got, tt.want)
 		}
 	}

@@ -245,6 +245,10 @@ func walk(
 		if inode.Type != schema.TypeDir {
 			return inode, "", stNotDir
 		}
+		if inner, ok := tx.Handles().Inner(inode.Ino); ok && inner.ID != export.ID {
+			// The path leads through a snapshot into a nested export, whose rules were not applied.
+			return inode, "", stAccess
+		}
 	}
 	return inode, "", stOK
 }

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 )
 
@@ -16,6 +17,10 @@ func (s *Server) surveyExports(ctx context.Context, change peerapi.ExportsChange
 	var survey peerapi.ExportsSurvey
 	err := s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) (err error) {
 		survey.Existing, survey.Detached, err = v.SurveyExports(change.Add, change.Remove)
+		if err != nil {
+			return err
+		}
+		survey.Sharing, err = v.Sharing(change.MayShare)
 		return err
 	})
 	return survey, err
@@ -38,7 +43,7 @@ func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange)
 
 		paths = append(paths, change.Add...)
 		slices.Sort(paths)
-		return v.CheckDatasets(slices.Compact(paths))
+		return v.CheckDatasets(slices.Compact(paths), config.SharingOf(change.MayShare))
 	})
 }
 
@@ -107,7 +112,8 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 	limits := want.Quota.Limits()
 	traits := want.Traits()
 	traits.Referral = want.Referral(state.VolumeSpec)
-	return "", have.Quota.Equal(&limits) && have.Traits == traits
+	stopsSharing := have.MayShare && !vol.Spec.MayShare()[query.Path]
+	return "", have.Quota.Equal(&limits) && have.Traits == traits && !stopsSharing
 }
 
 // missingPaths implements peerapi.OpMissingPaths.

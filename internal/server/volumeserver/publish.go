@@ -33,12 +33,25 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 	have := rc.volume.Exports()
 	configured := rc.exports.Exports()
 	referrals := rc.inForce.Load().Referrals
+	mayShare := rc.mayShare()
 
 	want := make([]schema.ExportSpec, 0, len(configured))
 	for i := range configured {
 		entry := &configured[i]
+		spec := schema.ExportSpec{
+			Path:     entry.Path,
+			UID:      entry.UID,
+			GID:      entry.GID,
+			Mode:     entry.Mode,
+			NFS4Root: entry.NFS4Root,
+			MayShare: mayShare[entry.Path],
+			Quota:    entry.Quota,
+			Traits:   entry.Traits,
+		}
+		spec.Traits.Referral = referrals[entry.Path]
+
 		if exportIn(have, entry.Path) == nil {
-			if err := rc.volume.CheckExportPath(entry.Path); err != nil {
+			if err := rc.volume.CheckExport(&spec); err != nil {
 				faults = append(faults, api.Fault{
 					Kind:    api.FaultNotInEffect,
 					Setting: api.ExportSetting(entry.Path),
@@ -47,17 +60,6 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 				continue
 			}
 		}
-
-		spec := schema.ExportSpec{
-			Path:     entry.Path,
-			UID:      entry.UID,
-			GID:      entry.GID,
-			Mode:     entry.Mode,
-			NFS4Root: entry.NFS4Root,
-			Quota:    entry.Quota,
-			Traits:   entry.Traits,
-		}
-		spec.Traits.Referral = referrals[entry.Path]
 		want = append(want, spec)
 	}
 
@@ -66,6 +68,20 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 
 	slices.SortFunc(want, func(a, b schema.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
+}
+
+// mayShare returns the paths of the exports that get schema.Export.MayShare.
+func (rc *reconciler) mayShare() config.Sharing {
+	if rc.tableVersion() < clusterversion.SharedDatasets {
+		return nil
+	}
+	return rc.spec.Load().MayShare()
+}
+
+// tableVersion returns the version under which the next export table is applied. proposeExports
+// raises the volume's version first.
+func (rc *reconciler) tableVersion() uint32 {
+	return max(rc.volume.Version(), min(rc.host.State().Version, clusterversion.Newest))
 }
 
 // exportIn returns the export with the given path from a volume's table, or nil.
@@ -83,6 +99,7 @@ type exportTables struct {
 	replicated []schema.Export
 	spec       *config.VolumeSpec
 	referrals  map[string]exportfs.Referral
+	version    uint32
 }
 
 // same reports whether two slices are the same in memory.
@@ -97,7 +114,7 @@ func same[T any](a, b []T) bool {
 func (t *exportTables) unchangedSince(last *exportTables) bool {
 	sameTables := same(last.configured, t.configured) && same(last.replicated, t.replicated)
 	sameReferrals := maps.Equal(last.referrals, t.referrals)
-	return sameTables && last.spec == t.spec && sameReferrals
+	return sameTables && last.spec == t.spec && sameReferrals && last.version == t.version
 }
 
 // publishExports updates the replicated export table to match the configuration, and waits until it
@@ -109,6 +126,7 @@ func (rc *reconciler) publishExports(term uint64) error {
 		replicated: rc.volume.Exports(),
 		spec:       rc.spec.Load(),
 		referrals:  rc.inForce.Load().Referrals,
+		version:    rc.tableVersion(),
 	}
 	if last := rc.matchedTables.Load(); last != nil && tables.unchangedSince(last) {
 		return nil
@@ -174,7 +192,7 @@ func (rc *reconciler) proposeExports(ctx context.Context, term uint64, want []sc
 // has exactly the paths and the settings in want. want must be sorted.
 func (rc *reconciler) isPublished(want []schema.ExportSpec) bool {
 	matches := func(spec schema.ExportSpec, have schema.Export) bool {
-		sameSettings := spec.NFS4Root == have.NFS4Root && spec.Traits == have.Traits
+		sameSettings := spec.NFS4Root == have.NFS4Root && spec.MayShare == have.MayShare && spec.Traits == have.Traits
 		return spec.Path == have.Path && sameSettings && spec.Quota.Equal(&have.Quota)
 	}
 	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), matches)

@@ -143,7 +143,7 @@ func problemText(path string, problem schema.Problem) string {
 // splitProblem explains why the export inner cannot be split from the dataset outer.
 func splitProblem(outer, inner string) string {
 	return fmt.Sprintf("the snapshots of %s contain %s, which therefore cannot have its own quota and snapshots: "+
-		"delete them, or export a new directory and move the files there", outer, inner)
+		"let it share those of %[1]s, or export a new directory and move the files there", outer, inner)
 }
 
 // mergeProblem explains why the dataset inner cannot be merged into the export outer.
@@ -154,10 +154,13 @@ func mergeProblem(inner, outer string) string {
 
 // Reshape makes the datasets match the exports, as far as their snapshots allow.
 func (dm *Manager) Reshape() {
-	// Each export gets a dataset of its own. If an export cannot be split off, the dataset that
-	// contains it gets a Problem, which names the first such export.
+	// Each export that needs one gets a dataset of its own. If an export cannot be split off, the
+	// dataset that contains it gets a Problem, which names the first such export.
 	problems := map[schema.Ino]schema.Problem{}
 	for _, export := range dm.tx.Exports() {
+		if dm.mayShare(export.MayShare) {
+			continue
+		}
 		dataset := dm.Split(export.Root, export.Path)
 		insideOther := dataset != nil && dataset.Root != export.Root
 		if insideOther && problems[dataset.Root] == (schema.Problem{}) {

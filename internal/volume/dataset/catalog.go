@@ -81,8 +81,8 @@ func (cat *Catalog) Locks() (all map[string]Locks, err error) {
 }
 
 // Info describes a dataset: a directory tree with its own usage, quotas and snapshots. Every export
-// is one, without the exports that are nested in it. A dataset outlives its export unless it lies
-// in another export.
+// is one, unless it shares that of an enclosing export. A dataset lacks those that are nested in
+// it, and outlives its export unless it lies in another export.
 type Info struct {
 	Path     string
 	Exported bool
@@ -94,6 +94,8 @@ type Info struct {
 	// Problem says why the dataset's extent differs from its export's, and what to do. It is
 	// usually empty.
 	Problem string
+	// HoldsExport means that the Problem is an export which cannot take its files out.
+	HoldsExport bool
 	// Snapshots is the number of snapshots. SnapshotBytes is the space that only snapshots hold,
 	// including deleted ones whose space has not been reclaimed yet.
 	Snapshots     int
@@ -156,8 +158,9 @@ type Snapshot struct {
 }
 
 // CheckDatasets returns a cause.Conflict error if an export table with these paths would
-// give a dataset a Problem that it does not have now.
-func (cat *Catalog) CheckDatasets(exports []string) error {
+// give a dataset a Problem that it does not have now. mayShare has the paths that would have
+// schema.Export.MayShare.
+func (cat *Catalog) CheckDatasets(exports []string, mayShare map[string]bool) error {
 	wanted := make(map[string]bool, len(exports))
 	for _, export := range exports {
 		wanted[export] = true
@@ -166,7 +169,11 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 	return cat.inspect(func(tx *txn.Tx, dm *Manager) error {
 		// A new export cannot take its files out of the snapshots of another dataset.
 		for _, export := range exports {
-			if _, known := cat.base.Datasets.ByPath[export]; known || tx.Datasets.Exported(export) {
+			if _, known := cat.base.Datasets.ByPath[export]; known || mayShare[export] {
+				continue
+			}
+			hasProblemAlready := tx.Datasets.Exported(export) && tx.Datasets.SharedAt(export) == nil
+			if hasProblemAlready {
 				continue
 			}
 			dir, refusal := dm.resolvePath(export)
@@ -174,7 +181,14 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 			if !isDir || dm.splittable(dir) {
 				continue
 			}
-			if outer := tx.Datasets.Get(dir.Dataset); outer.LatestSnapshotIndex() != 0 {
+			outer := tx.Datasets.Get(dir.Dataset)
+			switch {
+			case outer.LatestSnapshotIndex() == 0:
+			case tx.Datasets.SharedAt(export) != nil && !wanted[outer.Path]:
+				return schema.Refuse(cause.Conflict, "the export %s is part of the snapshots and backups of %s, "+
+					"and would be left without any: remove it first, or only take the clients off %[2]s",
+					export, outer.Path)
+			default:
 				return schema.Refuse(cause.Conflict, "%s", splitProblem(outer.Path, export))
 			}
 		}
@@ -234,6 +248,7 @@ func (dm *Manager) describe(dataset *schema.Dataset, counting map[string]bool) I
 		Limit:         schema.LimitOf(dm.tx.Handles().Quotas[dataset.Root], total),
 		Counting:      counting[dataset.Path],
 		Problem:       problemText(dataset.Path, dataset.Problem),
+		HoldsExport:   dataset.Problem.Contains != "",
 		Mirror:        dataset.Mirror,
 		SnapshotBytes: dm.tx.Space.Counter(schema.CounterKey{Dataset: dataset.Root, Kind: schema.CountAllHeld}).Bytes,
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -27,8 +28,9 @@ func NewManager(tx *txn.Tx, files *filedata.Files, tree *namespace.Tree) Manager
 }
 
 // SetExports applies an EntryExports. It ignores a table that CheckExports rejects, and omits an
-// export whose directory cannot be created because a file is in the way. Neither case is an error,
-// because the entry is already in the log and every replica must handle it the same way.
+// export whose directory cannot be created, because a file is in the way or a transfer may still
+// bring it. Neither case is an error, because the entry is already in the log and every replica
+// must handle it the same way.
 func (dm *Manager) SetExports(payload []byte) error {
 	specs, err := schema.DecodeExports(payload)
 	if err != nil {
@@ -50,6 +52,9 @@ func (dm *Manager) SetExports(payload []byte) error {
 		spec := &specs[i]
 		export, known := before[spec.Path]
 		if !known {
+			if dm.AwaitedTransfer(spec) != nil {
+				continue
+			}
 			root, status := dm.EnsureExportDir(spec)
 			if dm.tx.Err != nil {
 				return dm.tx.Err
@@ -59,8 +64,13 @@ func (dm *Manager) SetExports(payload []byte) error {
 			}
 
 			export = schema.Export{ID: exportfs.ID(spec.Path), Path: spec.Path, Root: root.Ino, Since: dm.tx.Index}
-			// Split now, so that the exports in a new directory start out in its dataset.
-			dataset := dm.Split(export.Root, export.Path)
+			// Split now, so that the exports in a new directory start out in its dataset. A new
+			// directory gets its own in any case: that takes nothing out of the enclosing export,
+			// and lets it have a quota or snapshots at any later time.
+			dataset := dm.tx.Datasets.Get(export.Root)
+			if dirExisted := export.Root < firstNew; !dirExisted || !dm.mayShare(spec.MayShare) {
+				dataset = dm.Split(export.Root, export.Path)
+			}
 			// A clone or a transfer has kept its dataset detached only until it is exported.
 			if dataset != nil && dataset.Root == export.Root && dataset.Detached {
 				dm.tx.Datasets.Edit(dataset).Detached = false
@@ -68,18 +78,42 @@ func (dm *Manager) SetExports(payload []byte) error {
 		}
 
 		export.NFS4Root = spec.NFS4Root
+		export.MayShare = spec.MayShare
 		export.Quota = spec.Quota
 		export.Traits = spec.Traits
 		table = append(table, export)
 	}
 
-	dm.stampExports(table, firstNew)
+	if dm.tx.State.Version >= clusterversion.SharedDatasets {
+		dm.markSubtreeChecks(table, firstNew)
+	} else {
+		dm.stampExports(table, firstNew)
+	}
 	dm.tx.PutExports(table)
 	dm.Reshape()
 	return nil
 }
 
-// stampExports sets Since for each export in a new table, which determines whether the export's old
+// markSubtreeChecks sets SubtreeCheck for the exports of a new table that need it: the nested ones
+// that are being added to an existing directory (inode number < firstNew), and those that share a
+// dataset.
+func (dm *Manager) markSubtreeChecks(table []schema.Export, firstNew schema.Ino) {
+	for i := range table {
+		export := &table[i]
+		takesOverFiles := export.Since == dm.tx.Index && export.Root < firstNew
+		// The transaction still has the old table, whose exports are those that have given out
+		// handles.
+		hasOldHandles := takesOverFiles && schema.Enclosing(export.Path, dm.tx.Datasets.Exported) != ""
+		lacksDataset := dm.tx.Datasets.Get(export.Root) == nil
+		if hasOldHandles || lacksDataset {
+			export.SubtreeCheck = true
+		}
+	}
+}
+
+// stampExports does the job of the subtree check before clusterversion.SharedDatasets.
+//
+// It sets Since for each export in a new table, which determines whether the export's old
 // handles stay valid. They stay valid only if the export and all exports nested in it already
 // existed. Otherwise an old handle could open a file in a new inner export under the outer export's
 // rules. An inner export whose directory was just created (inode number >= firstNew) does not

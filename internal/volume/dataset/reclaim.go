@@ -229,9 +229,13 @@ func (w *Worker) sweepEntry(root, dir schema.Ino, entry schema.DirEntry) {
 func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 	target := cmd.Path
 	if cmd.Prepare {
-		dataset, refusal := dm.tx.Datasets.At(target)
-		if refusal == nil {
+		dataset, refusal := dm.separate(target)
+		switch {
+		case refusal == nil:
 			dm.tx.Datasets.Edit(dataset).Detached = true
+		case dm.tx.Datasets.SharedAt(target) != nil:
+			// Closing it would hide nothing, because the enclosing export's snapshots have its files.
+			return nil
 		}
 		return refusal
 	}

@@ -66,7 +66,7 @@ func (dm *Manager) datasetsToSnapshot(paths []string) ([]*schema.Dataset, *cause
 	var all []*schema.Dataset
 	sorted := slices.Sorted(slices.Values(paths))
 	for _, path := range slices.Compact(sorted) {
-		dataset, refusal := dm.tx.Datasets.At(path)
+		dataset, refusal := dm.separate(path)
 		if refusal != nil {
 			return nil, refusal
 		}

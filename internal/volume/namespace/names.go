@@ -61,16 +61,16 @@ func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schem
 		return nil, status
 	}
 
-	switch name {
-	case ".":
+	if name == "." {
 		return dir, nfsstatus.OK
-	case "..":
-		return t.tx.Inode(dir.Parent, dir.AnchorFor(dir.Parent, schema.TypeDir))
 	}
 
 	// A directory has a view if it is .snapshot or a part of a snapshot.
 	if dir.View != nil {
 		return t.lookupInView(cred, dir, name)
+	}
+	if name == ".." {
+		return t.parentOf(dir)
 	}
 
 	cookie, entry, found, status := t.tx.Dirents.Find(dir.Ino, name)
@@ -84,6 +84,11 @@ func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schem
 	// An inode does not record its names, so this hint saves a search when its path is needed.
 	t.tx.Base.NotePlace(entry.Ino, dir.Ino, cookie)
 	return t.tx.Inode(entry.Ino, 0 /* any generation */)
+}
+
+// parentOf returns ".." without checking permissions.
+func (t *Tree) parentOf(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+	return t.tx.Inode(dir.Parent, dir.AnchorFor(dir.Parent, schema.TypeDir))
 }
 
 // Parent returns "..".
@@ -485,8 +490,15 @@ func (t *Tree) lookupSnapshotDir(cred *schema.Cred, dir *schema.Inode, name stri
 // directories in a snapshot.
 func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	listsSnapshots := dir.View.Snapshot == nil
-	if listsSnapshots {
-		return t.lookupSnapshot(dir, name)
+	switch {
+	case name == ".." && dir.Parent.IsVirtual() && dir.Parent.SnapshotNumber() == 0:
+		listing, status := t.parentOf(dir)
+		return t.confine(cred, listing, status)
+	case name == "..":
+		return t.parentOf(dir)
+	case listsSnapshots:
+		version, status := t.lookupSnapshot(dir, name)
+		return t.confine(cred, version, status)
 	}
 
 	// Names with the same hash have consecutive cookies, so one page has all candidates.
@@ -502,6 +514,15 @@ func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (
 		}
 	}
 	return t.lookupSnapshotDir(cred, dir, name)
+}
+
+// confine passes on the result of a step between the present and a snapshot, unless it leads out of
+// the caller's export. It does so if the directory has been moved since the snapshot.
+func (t *Tree) confine(cred *schema.Cred, dir *schema.Inode, status nfsstatus.Status) (*schema.Inode, nfsstatus.Status) {
+	if status == nfsstatus.OK && cred != nil && t.tx.Outside(cred.Export, dir) {
+		return nil, nfsstatus.ErrAccess
+	}
+	return dir, status
 }
 
 // lookupSnapshot implements Lookup for a directory that lists snapshots. For DIR/.snapshot and a

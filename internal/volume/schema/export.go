@@ -19,6 +19,7 @@ type ExportSpec struct {
 	UID, GID uint32
 	Mode     uint32 // 0: 0755
 	NFS4Root bool   // see Export.NFS4Root
+	MayShare bool   // see Export.MayShare
 	Quota    exportfs.Quota
 	Traits   exportfs.Traits
 }
@@ -28,22 +29,23 @@ var ErrBadExport = errors.New("volume: invalid export")
 
 // The flags in the encoded length of an export's path.
 const (
-	nfs4RootBit = 1 << 31
-	traitsBit   = 1 << 30
+	nfs4RootBit     uint32 = 1 << 31
+	traitsBit       uint32 = 1 << 30
+	mayShareBit     uint32 = 1 << 29
+	subtreeCheckBit uint32 = 1 << 28
+
+	exportFlagBits = nfs4RootBit | traitsBit | mayShareBit | subtreeCheckBit
 )
+
+// bitIf is like flagIf for these flags.
+func bitIf(set bool, bit uint32) uint32 { return uint32(Bit(set)) * bit }
 
 // appendExportPath appends the length of an export's path (u32, with the flags) and the path. Any
 // traits follow as uvarints: the audit level, the size of reads and writes, and the lengths of the
 // referral's path and servers, which come last.
-func appendExportPath(buf []byte, exportPath string, nfs4Root bool, traits *exportfs.Traits) []byte {
+func appendExportPath(buf []byte, exportPath string, flags uint32, traits *exportfs.Traits) []byte {
 	hasTraits := *traits != exportfs.Traits{}
-	lengthAndFlags := uint32(len(exportPath))
-	if nfs4Root {
-		lengthAndFlags |= nfs4RootBit
-	}
-	if hasTraits {
-		lengthAndFlags |= traitsBit
-	}
+	lengthAndFlags := uint32(len(exportPath)) | flags | bitIf(hasTraits, traitsBit)
 
 	buf = binary.BigEndian.AppendUint32(buf, lengthAndFlags)
 	buf = append(buf, exportPath...)
@@ -59,24 +61,24 @@ func appendExportPath(buf []byte, exportPath string, nfs4Root bool, traits *expo
 }
 
 // cutExportPath is the inverse of appendExportPath. encoded must have at least four bytes.
-func cutExportPath(encoded []byte, traits *exportfs.Traits) (exportPath string, nfs4Root bool, rest []byte, ok bool) {
+func cutExportPath(encoded []byte, traits *exportfs.Traits) (exportPath string, flags uint32, rest []byte, ok bool) {
 	lengthAndFlags := binary.BigEndian.Uint32(encoded)
-	length := int(lengthAndFlags &^ (nfs4RootBit | traitsBit))
-	nfs4Root = lengthAndFlags&nfs4RootBit != 0
+	length := int(lengthAndFlags &^ exportFlagBits)
+	flags = lengthAndFlags & exportFlagBits
 	rest = encoded[4:]
 
 	if length > len(rest) {
-		return "", false, nil, false
+		return "", 0, nil, false
 	}
 	exportPath = string(rest[:length])
 	rest = rest[length:]
 
-	if lengthAndFlags&traitsBit != 0 {
+	if flags&traitsBit != 0 {
 		if rest, ok = cutTraits(rest, traits); !ok {
-			return "", false, nil, false
+			return "", 0, nil, false
 		}
 	}
-	return exportPath, nfs4Root, rest, true
+	return exportPath, flags, rest, true
 }
 
 // cutTraits decodes the traits that follow an export's path, and returns the rest of encoded.
@@ -155,7 +157,8 @@ func EncodeExports(specs []ExportSpec) []byte {
 		payload = binary.BigEndian.AppendUint32(payload, spec.UID)
 		payload = binary.BigEndian.AppendUint32(payload, spec.GID)
 		payload = binary.BigEndian.AppendUint32(payload, spec.Mode)
-		payload = appendExportPath(payload, spec.Path, spec.NFS4Root, &spec.Traits)
+		flags := bitIf(spec.NFS4Root, nfs4RootBit) | bitIf(spec.MayShare, mayShareBit)
+		payload = appendExportPath(payload, spec.Path, flags, &spec.Traits)
 		payload = appendQuota(payload, &spec.Quota)
 	}
 	return payload
@@ -201,10 +204,13 @@ func cutExportSpec(encoded []byte, spec *ExportSpec) (rest []byte, ok bool) {
 	spec.GID = binary.BigEndian.Uint32(encoded[4:])
 	spec.Mode = binary.BigEndian.Uint32(encoded[8:])
 
-	spec.Path, spec.NFS4Root, rest, ok = cutExportPath(encoded[12:], &spec.Traits)
-	if !ok {
+	var flags uint32
+	spec.Path, flags, rest, ok = cutExportPath(encoded[12:], &spec.Traits)
+	if !ok || flags&subtreeCheckBit != 0 {
 		return nil, false
 	}
+	spec.NFS4Root = flags&nfs4RootBit != 0
+	spec.MayShare = flags&mayShareBit != 0
 	return cutQuota(rest, &spec.Quota)
 }
 
@@ -232,7 +238,9 @@ func EncodeExportTable(table []Export) []byte {
 		record = binary.BigEndian.AppendUint32(record, export.ID)
 		record = binary.BigEndian.AppendUint64(record, uint64(export.Root))
 		record = binary.BigEndian.AppendUint64(record, export.Since)
-		record = appendExportPath(record, export.Path, export.NFS4Root, &export.Traits)
+		flags := bitIf(export.NFS4Root, nfs4RootBit) | bitIf(export.MayShare, mayShareBit) |
+			bitIf(export.SubtreeCheck, subtreeCheckBit)
+		record = appendExportPath(record, export.Path, flags, &export.Traits)
 		record = appendQuota(record, &export.Quota)
 	}
 	return record
@@ -262,10 +270,14 @@ func cutExport(encoded []byte, export *Export) (rest []byte, ok bool) {
 	export.Root = Ino(binary.BigEndian.Uint64(encoded[4:]))
 	export.Since = binary.BigEndian.Uint64(encoded[12:])
 
-	export.Path, export.NFS4Root, rest, ok = cutExportPath(encoded[20:], &export.Traits)
+	var flags uint32
+	export.Path, flags, rest, ok = cutExportPath(encoded[20:], &export.Traits)
 	if !ok {
 		return nil, false
 	}
+	export.NFS4Root = flags&nfs4RootBit != 0
+	export.MayShare = flags&mayShareBit != 0
+	export.SubtreeCheck = flags&subtreeCheckBit != 0
 	return cutQuota(rest, &export.Quota)
 }
 
@@ -285,11 +297,18 @@ type Export struct {
 	ID   uint32 // exportfs.ID(Path); never 0
 	Path string // absolute and clean; both the mount path and the path in the volume
 	Root Ino
-	// Since is the log index at which the export's scope last changed, that is, at which the export
-	// or an export nested in it was created. Handles issued before then are stale.
+	// Since is the log index at which the export was created or rolled back, or, before
+	// clusterversion.SharedDatasets, got a nested export. Handles issued before then are stale.
 	Since uint64
 	// NFS4Root means that NFSv4 clients see this export as /, like fsid=0 in exports(5).
 	NFS4Root bool
-	Quota    exportfs.Quota
-	Traits   exportfs.Traits
+	// MayShare means that the export lies in another, and has no setting that needs a dataset of
+	// its own. If it has none yet, its files stay in the dataset of the enclosing export.
+	MayShare bool
+	// SubtreeCheck means that the directory was part of an enclosing export before, whose handles
+	// may thus point into it. A seal then does not prove in which export a file lies; see
+	// Handles.ChecksSubtree.
+	SubtreeCheck bool
+	Quota        exportfs.Quota
+	Traits       exportfs.Traits
 }

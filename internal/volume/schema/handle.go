@@ -15,12 +15,16 @@ import (
 // HandleBytes is the maximum size of an encoded Handle. NFSv3 allows 64 bytes and NFSv4 allows 128.
 const HandleBytes = 32
 
-// The layout of a handle, with all numbers big-endian, is version u8, a zero byte, via u16,
+// The layout of a handle, with all numbers big-endian, is version u8, flags u8, via u16,
 // export u32, inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved;
 // a release that assigns them a meaning can use them to recognize older handles.
 const (
 	handleVersion = 2
 
+	// handleLinkedFlag is the only flag, and stands for Handle.Linked.
+	handleLinkedFlag = 1
+
+	handleFlagsOffset    = 1
 	handleViaOffset      = 2
 	handleExportOffset   = 4
 	handleInodeOffset    = 8
@@ -39,8 +43,8 @@ type Secret [16]byte
 //
 // Each handle ends with a seal: a SipHash-2-4 MAC over the handle's other bytes and Export.Since,
 // the log index at which the export's scope last changed. A handle therefore opens only the inode
-// it was issued for, and only through the same export, volume and cluster. It becomes stale when a
-// nested export with its own rules is created, or when the export is removed and recreated.
+// it was issued for, and only through the same export, volume and cluster. It becomes stale when
+// the export is rolled back, or removed and recreated.
 //
 // The seal of an export's root handle omits Export.Since, so that mounts survive such changes. This
 // is safe because that handle grants no more than a new mount would grant the same client.
@@ -50,6 +54,8 @@ type Handles struct {
 	exports   []Export // sorted by ID
 	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
+	// subtreeChecked holds the IDs for which ChecksSubtree is true.
+	subtreeChecked map[uint32]bool
 	// Quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
 	Quotas map[Ino]*exportfs.Quota
 	// traits holds the traits that are not zero, by export ID.
@@ -76,6 +82,7 @@ func (s *Handles) With(exports []Export) *Handles {
 	next := *s
 	next.exports = sortedByID(exports)
 	next.inner = innerExports(exports)
+	next.subtreeChecked = next.findSubtreeChecked()
 
 	next.Quotas = map[Ino]*exportfs.Quota{}
 	next.traits = map[uint32]*exportfs.Traits{}
@@ -138,13 +145,40 @@ func innerExports(exports []Export) map[Ino]Export {
 	return inner
 }
 
+// findSubtreeChecked returns the IDs of the exports with Export.SubtreeCheck, and of those that
+// enclose them.
+func (s *Handles) findSubtreeChecked() map[uint32]bool {
+	checked := map[uint32]bool{}
+	for i := range s.exports {
+		export := &s.exports[i]
+		if !export.SubtreeCheck {
+			continue
+		}
+
+		checked[export.ID] = true
+		for dir := range Ancestors(export.Path) {
+			if outer, ok := s.Export(exportfs.ID(dir)); ok && outer.Path == dir {
+				checked[outer.ID] = true
+			}
+		}
+	}
+	return checked
+}
+
+// ChecksSubtree reports whether a handle of the export is valid only while its file lies in that
+// export. Other exports need no such check, because no file leaves them while it has a handle.
+func (s *Handles) ChecksSubtree(export uint32) bool { return s.subtreeChecked[export] }
+
 // Nested reports whether any export is nested in another.
 func (s *Handles) Nested() bool { return len(s.inner) > 0 }
 
-// Inner returns the nested export whose directory is ino, if any. A client that enters it from the
-// outer export is subject to the inner export's rules, and has no access if none of them matches
-// the client.
+// Inner returns the nested export whose directory is ino, or a snapshot's version of it, if any. A
+// client that enters it from the outer export is subject to the inner export's rules, and has no
+// access if none of them matches the client.
 func (s *Handles) Inner(ino Ino) (Export, bool) {
+	if ino.IsVirtual() && ino.SnapshotNumber() != 0 {
+		ino = ino.Real()
+	}
 	export, ok := s.inner[ino]
 	return export, ok
 }
@@ -152,7 +186,7 @@ func (s *Handles) Inner(ino Ino) (Export, bool) {
 // Append appends the encoding of h to b.
 func (s *Handles) Append(b []byte, h Handle) []byte {
 	start := len(b)
-	b = append(b, handleVersion, 0 /* reserved */)
+	b = append(b, handleVersion, flagIf(h.Linked, handleLinkedFlag))
 	b = binary.BigEndian.AppendUint16(b, h.Via)
 	b = binary.BigEndian.AppendUint32(b, h.Export)
 	b = binary.BigEndian.AppendUint64(b, uint64(h.Ino))
@@ -171,7 +205,8 @@ func (s *Handles) Decode(encoded []byte) (Handle, nfsstatus.Status) {
 	if !IsNative(encoded) {
 		return Handle{}, nfsstatus.ErrStale
 	}
-	usesReserved := encoded[1] != 0 || binary.BigEndian.Uint32(encoded[handleReservedOffset:]) != 0
+	flags := encoded[handleFlagsOffset]
+	usesReserved := flags&^handleLinkedFlag != 0 || binary.BigEndian.Uint32(encoded[handleReservedOffset:]) != 0
 	if usesReserved {
 		return Handle{}, nfsstatus.ErrStale
 	}
@@ -181,6 +216,7 @@ func (s *Handles) Decode(encoded []byte) (Handle, nfsstatus.Status) {
 		Ino:    Ino(binary.BigEndian.Uint64(encoded[handleInodeOffset:])),
 		Gen:    binary.BigEndian.Uint32(encoded[handleGenOffset:]),
 		Via:    binary.BigEndian.Uint16(encoded[handleViaOffset:]),
+		Linked: flags&handleLinkedFlag != 0,
 	}
 
 	// The generation 0 would match any inode. Only the pseudo file system has no generations.
@@ -284,6 +320,9 @@ type Handle struct {
 	// Via is the export of the volume's predecessor (Predecessor.Export) that the client has
 	// mounted, or 0. It is passed on to all handles that the client gets through this one.
 	Via uint16
+	// Linked exempts the handle from the subtree check. The file was found in the export, although
+	// Inode.Parent leads elsewhere, because it has or had hard links on both sides of a boundary.
+	Linked bool
 }
 
 // IsNative reports whether b has the form of a handle that a volume makes itself.

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -20,6 +21,7 @@ type receiver struct {
 	tx       *txn.Tx
 	files    *filedata.Files
 	tree     *namespace.Tree
+	datasets *dataset.Manager
 	dataset  *schema.Dataset
 	transfer schema.TransferRecord
 }
@@ -317,8 +319,11 @@ func (in *receiver) unlink(change *Change) *cause.Error {
 		return in.refusalFor(change, status)
 	}
 
-	// Nested exports stay, and so do the directories that lead to them.
-	if inode.Dataset != in.dataset.Root || in.tx.Datasets.PinnedByExport(inode) {
+	// Nested datasets stay, and so do the directories that lead to them.
+	if inode.Dataset != in.dataset.Root {
+		return nil
+	}
+	if in.tx.Datasets.PinnedByExport(inode) && !in.datasets.Unpin(inode) {
 		return nil
 	}
 	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
@@ -344,12 +349,17 @@ func (in *receiver) link(change *Change) *cause.Error {
 		return in.misfit(change, "or its entry is missing")
 	}
 
-	_, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
+	cookie, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
 	if status != nfsstatus.OK {
 		return in.refusalFor(change, status)
 	}
 	if found && entry.Ino == inode.Ino {
 		return nil
+	}
+
+	if found && in.datasets.VacateName(dir.Ino, schema.DirEntry{Ino: entry.Ino, Cookie: cookie}) {
+		found = false
+		dir = in.existing(change.ID, schema.TypeDir)
 	}
 
 	// The directories that lead to nested exports have kept their names; see unlink.

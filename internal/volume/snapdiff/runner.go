@@ -39,7 +39,7 @@ func (tr *Runner) datasetAt(path string) *schema.Dataset {
 
 // newReceiver returns a receiver that counts its progress in its own copy of transfer.
 func (tr *Runner) newReceiver(dest *schema.Dataset, transfer schema.TransferRecord) receiver {
-	return receiver{tx: tr.tx, files: tr.files, tree: tr.tree, dataset: dest, transfer: transfer}
+	return receiver{tx: tr.tx, files: tr.files, tree: tr.tree, datasets: tr.datasets, dataset: dest, transfer: transfer}
 }
 
 // Rollback starts a rollback.
@@ -118,18 +118,33 @@ func (tr *Runner) checkNestedExports(dest *schema.Dataset, snapshot *schema.Snap
 
 	for _, inner := range tr.tx.Datasets.All() {
 		nestedSince := exportfs.IsBelow(inner.Path, dest.Path) && inner.Created > snapshot.Index
-		if nestedSince && !tr.sameParents(inner, dest, snapshot) {
+		if nestedSince && !tr.sameParents(inner.Path, dest, snapshot) {
 			return schema.Refuse(cause.Conflict,
 				"the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: "+
 					"copy the files that you need from %s instead", inner.Path, snapshot.Name, schema.SnapshotDir)
 		}
 	}
+
+	// Without its export, the directory would be open to the clients of dest in the snapshot that
+	// undoes the rollback. A mirror has only what its source has sent, and must follow it.
+	for _, export := range tr.tx.Exports() {
+		if dest.Mirror || !exportfs.IsBelow(export.Path, dest.Path) {
+			continue
+		}
+		shared := tr.tx.Datasets.SharedBy(&export)
+		if shared != nil && shared.Root == dest.Root && !tr.sameParents(export.Path, dest, snapshot) {
+			return schema.Refuse(cause.Conflict,
+				"the directory of the export %s is not at that place in snapshot %s: remove that export first, "+
+					"or copy the files that you need from %s", export.Path, snapshot.Name, schema.SnapshotDir)
+		}
+	}
 	return nil
 }
 
-// sameParents reports whether the directories of dest above a nested dataset were in the same
-// places in a snapshot, and the name of the nested dataset was free.
-func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snapshot) bool {
+// sameParents reports whether the directories of dest on the path of a nested export were in the
+// same places in a snapshot. If the path leads into another dataset, that one's name must have been
+// free.
+func (tr *Runner) sameParents(inner string, dest *schema.Dataset, snapshot *schema.Snapshot) bool {
 	// The path is followed in the snapshot and in the current files side by side. A snapshot
 	// without its Number shows the real inode numbers, which can be compared with the current ones.
 	oldDir := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
@@ -138,7 +153,7 @@ func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snap
 		return false
 	}
 
-	relative := strings.TrimPrefix(inner.Path[len(dest.Path):], "/")
+	relative := strings.TrimPrefix(inner[len(dest.Path):], "/")
 	for name := range strings.SplitSeq(relative, "/") {
 		if oldDir == nil {
 			return false
@@ -234,7 +249,7 @@ func (tr *Runner) ensureEmptyDataset(path string, nesting bool) (*schema.Dataset
 	if status != nfsstatus.OK {
 		return nil, schema.Refuse(cause.Conflict, "%s cannot be created: %v", path, status)
 	}
-	empty := root.Entries == 0 || (nesting && tr.onlyDatasets(root))
+	empty := root.Entries == 0 || (nesting && tr.datasets.Vacant(root))
 	if !empty {
 		return nil, schema.Refuse(cause.Conflict, "%s exists and is not empty: choose another path", path)
 	}
@@ -256,18 +271,14 @@ func (tr *Runner) ensureEmptyDataset(path string, nesting bool) (*schema.Dataset
 		return nil, unsettled
 	}
 
+	if root.Entries > 0 {
+		tr.datasets.Vacate(root)
+	}
+
 	// Unless it is detached, a dataset without an export is merged into the enclosing one.
 	dest = tr.tx.Datasets.Edit(dest)
 	dest.Detached = !tr.tx.Datasets.Exported(path)
 	return dest, nil
-}
-
-// onlyDatasets reports whether all entries of a directory are nested datasets.
-func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
-	// The listing stops at the first entry that is not a dataset, and then does not reach the end.
-	isDataset := func(entry schema.DirEntry) bool { return tr.tx.Datasets.Get(entry.Ino) != nil }
-	eof, _ := tr.tree.ReadDir(dir, 0 /* cookie */, isDataset)
-	return eof
 }
 
 // Clone starts a clone.

@@ -123,6 +123,11 @@ func (sets *Datasets) At(path string) (*schema.Dataset, *cause.Error) {
 		return dataset, nil
 	}
 
+	if outer := sets.SharedAt(path); outer != nil {
+		return nil, schema.Refuse(cause.NotFound,
+			"%s is part of the snapshots, backups and quota of %s: name that export instead, "+
+				"or use `holdfast export file` for its files", path, outer.Path)
+	}
 	if sets.Exported(path) {
 		return nil, schema.Refuse(cause.NotFound,
 			"%s is still part of the export that contains it: `holdfast status` says why", path)
@@ -156,6 +161,28 @@ func (sets *Datasets) All() []*schema.Dataset {
 func (sets *Datasets) Exported(path string) bool {
 	export, ok := sets.tx.Handles().Export(exportfs.ID(path))
 	return ok && export.Path == path
+}
+
+// SharedBy returns the dataset of an enclosing export if export leaves its files there by design
+// (schema.Export.MayShare), and otherwise nil.
+func (sets *Datasets) SharedBy(export *schema.Export) *schema.Dataset {
+	if !export.MayShare || sets.Get(export.Root) != nil {
+		return nil
+	}
+	root, status := sets.tx.Newest(export.Root)
+	if status != nfsstatus.OK {
+		return nil
+	}
+	return sets.Get(root.Dataset)
+}
+
+// SharedAt is like SharedBy for the export at path, if there is one.
+func (sets *Datasets) SharedAt(path string) *schema.Dataset {
+	export, ok := sets.tx.Handles().Export(exportfs.ID(path))
+	if !ok || export.Path != path {
+		return nil
+	}
+	return sets.SharedBy(&export)
 }
 
 // Every inode names its dataset. When an export is added to existing files or removed from them, a

@@ -97,6 +97,9 @@ func (s *Switch) honors(inode *schema.Inode, former *schema.FormerHandle) bool {
 
 	// A change of the export's scope spares its root, and a loss of entries affects only files.
 	staleByExport := export.Since > s.Predecessor.Index && export.Root != inode.Ino
+	if inner, outside := s.tx.otherExport(former.Export, inode); outside && inner.Since > s.Predecessor.Index {
+		staleByExport = true
+	}
 	staleByLoss := inode.Type == schema.TypeFile && s.tx.State.Losses != s.Predecessor.Losses
 	return !staleByExport && !staleByLoss
 }
@@ -120,6 +123,7 @@ func (s *Switch) Translate(old []byte) (handle schema.Handle, ok bool) {
 		for former := range inode.Former.Handles() {
 			if former.Bytes == string(old) {
 				handle = schema.Handle{Export: former.Export, Ino: ino, Gen: s.tx.Generation(inode), Via: former.Via}
+				handle.Linked = s.tx.Linked(former.Export, inode)
 				ok = s.honors(inode, &former)
 			}
 		}

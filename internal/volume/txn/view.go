@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
@@ -141,8 +142,14 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 	_, isInnerExport := tx.Handles().Inner(record.Ino)
 	exportedSinceSnapshot := isInnerExport && record.Ino != record.Dataset
 	if exportedSinceSnapshot && !tx.Internal {
-		// The new export may admit fewer clients.
-		return nil, nfsstatus.ErrAccess
+		if tx.State.Version < clusterversion.SharedDatasets {
+			// The new export may admit fewer clients.
+			return nil, nfsstatus.ErrAccess
+		}
+
+		// A client enters the inner export here. It gets the directory as that export's own
+		// SnapshotDir lists it, so that ".." does not lead back out under the inner export's rules.
+		gen = schema.AnchorOf(ino)
 	}
 
 	if inode.Type == schema.TypeDir {

@@ -159,7 +159,13 @@ func TestAlertsOnExportInsideSnapshot(t *testing.T) {
 		_, err = n.API().CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "outer"})
 		c.Must(err)
 
-		exportAlso(c, "/data/inner")
+		// Only a quota or snapshots need the files apart from those of the outer export.
+		c.ChangeVolume(func(v *config.VolumeSpec) {
+			export := config.NewExport("/data/inner")
+			export.Clients = v.Exports[0].Clients
+			export.Quota.Size = 1 << 30
+			v.Exports = append(v.Exports, export)
+		})
 		c.ExpectAlert(n, "export-extent")
 	})
 }

@@ -1,0 +1,293 @@
+package volume
+
+import (
+	"errors"
+	"path"
+	"testing"
+
+	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// newSharingSite returns a volume with the export /home and some files.
+func newSharingSite(t *testing.T) *site {
+	node := newSite(t)
+	node.upgrade()
+	node.export("/home")
+	for _, file := range []string{"/home/ann/notes", "/home/ann/web/index", "/home/ann/web/sub/page"} {
+		node.ok(node.put(file, 0, []byte(file)))
+	}
+	return node
+}
+
+// share exports /home, and the given paths as mere access rules.
+func (s *site) share(paths ...string) {
+	specs := []schema.ExportSpec{{Path: "/home"}}
+	for _, pathname := range paths {
+		specs = append(specs, schema.ExportSpec{Path: pathname, MayShare: true})
+	}
+	s.exportSpecs(specs...)
+}
+
+// handleOf returns the handle that a client of an export gets for the file at a path.
+func (s *site) handleOf(export, pathname string) (handle []byte) {
+	s.t.Helper()
+	s.v.View(func(tx *Tx) {
+		inode := must(s.t)(lookupPath(tx, pathname))
+		handle = tx.AppendHandle(nil, tx.HandleIn(exportfs.ID(export), schema.Handle{}, inode))
+	})
+	return handle
+}
+
+func (s *site) wantResolved(what string, handle []byte, want nfsstatus.Status) {
+	s.t.Helper()
+	s.v.View(func(tx *Tx) {
+		decoded, got := tx.Handles().Decode(handle)
+		if got == nfsstatus.OK {
+			_, got = tx.Resolve(decoded, exportfs.Rule{})
+		}
+		if got != want {
+			s.t.Errorf("%s: got %v, want %v", what, got, want)
+		}
+	})
+}
+
+// receiveHome sends a snapshot of /home to the same path in another volume.
+func (s *site) receiveHome(from *site, base, target string, mirror bool) {
+	s.t.Helper()
+	options := snapdiff.SendOptions{Path: "/home", Target: named(target).ID}
+	begin := dataset.BeginTransfer{Path: "/home", ID: target, Mirror: mirror}
+	if base != "" {
+		options.Base = named(base).ID
+		begin.Base = named(base).ID
+	}
+
+	s.run(dataset.Command{BeginTransfer: &begin})
+	check(s.t, send(from, options, s, "/home", target, nil /* interrupt */))
+	finish := &dataset.FinishTransfer{Path: "/home", ID: target, Cursor: s.cursor("/home"), Snapshot: new(named(target))}
+	s.run(dataset.Command{FinishTransfer: finish})
+	s.settle()
+	s.wantListed("the received files", plain(s.list("/home"), true /* times */),
+		plain(from.list(path.Join("/home/.snapshot", target)), true /* times */))
+	check(s.t, s.v.CheckRecords())
+}
+
+func TestSharedExportStaysInOuterDataset(t *testing.T) {
+	node := newSharingSite(t)
+	node.snapshot("/home", "before")
+	used := node.dataset("/home").Usage
+
+	quota := exportfs.Quota{Total: exportfs.Usage{Bytes: used.Bytes + 1<<20}}
+	node.exportSpecs(schema.ExportSpec{Path: "/home", Quota: quota}, schema.ExportSpec{Path: "/home/ann/web", MayShare: true})
+	if info := node.dataset("/home"); info.Usage != used || info.Problem != "" || node.v.HasWork() {
+		t.Errorf("the outer dataset is %+v, want it unchanged with the usage %v, and no work", info, used)
+	}
+	if status := node.put("/home/ann/web/large", 0, noise(1, 2<<20)); status != nfsstatus.ErrNoSpace {
+		t.Errorf("a write beyond the outer quota: got %v, want ErrNoSpace", status)
+	}
+	node.v.View(func(tx *Tx) {
+		if got := tx.ExportStat(exportfs.ID("/home/ann/web")).TotalBytes; got != quota.Total.Bytes {
+			t.Errorf("the inner export has a size of %d, want the outer quota of %d", got, quota.Total.Bytes)
+		}
+	})
+
+	node.unlink("/home/ann/web/large")
+	node.ok(node.put("/home/ann/web/new", 0, []byte("x")))
+	node.snapshot("/home", "after")
+	node.wantPaths("/home/.snapshot/after/ann/web", "/index", "/new", "/sub", "/sub/page")
+	node.wantPaths("/home/ann/web/.snapshot/before", "/index", "/sub", "/sub/page")
+
+	mount := node.handleOf("/home/ann/web", "/home/ann/web")
+	node.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/home", Name: "before", Undo: named("undo")}})
+	node.settle()
+	node.wantPaths("/home/ann/web", "/index", "/sub", "/sub/page")
+	node.wantResolved("the inner mount after a rollback", mount, nfsstatus.OK)
+
+	if status := node.move("/home/ann/web", "/home/ann/other"); status != nfsstatus.ErrAccess {
+		t.Errorf("renaming the exported directory: got %v, want ErrAccess", status)
+	}
+	err := node.exec(dataset.Command{
+		CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/home/ann/web"}, SnapshotSpec: named("own")},
+	})
+	if !errors.Is(err, cause.NotFound) {
+		t.Errorf("a separate snapshot: got %v, want NotFound", err)
+	}
+	check(t, node.v.CheckRecords())
+}
+
+func TestSharedExportSeparatesOnRequest(t *testing.T) {
+	node := newSharingSite(t)
+	old := node.handleOf("/home", "/home/ann/web/index")
+	node.share("/home/ann/web")
+	node.snapshot("/home/ann/web", "own")
+
+	node.share("/home/ann/web")
+	if got := node.dataset("/home/ann/web").Usage.Files; got != 4 {
+		t.Errorf("the inner dataset has %d files, want 4", got)
+	}
+	node.wantResolved("an old handle of the outer export", old, nfsstatus.ErrStale)
+}
+
+func TestRollbackKeepsSharedDirectory(t *testing.T) {
+	node := newSharingSite(t)
+	node.snapshot("/home", "before")
+	node.ok(node.put("/home/private/f", 0, []byte("x")))
+	node.share("/home/private")
+	node.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/home", Name: "before", Undo: named("undo")}},
+		cause.Conflict, "remove that export first")
+}
+
+func TestSubtreeCheck(t *testing.T) {
+	const outer, inner = "/home", "/home/ann/web"
+	for _, mayShare := range []bool{true, false} {
+		node := newSharingSite(t)
+		node.hardLink("/home/ann/notes", inner+"/notes") // Parent leads inside
+		node.hardLink(inner+"/index", "/home/index")     // Parent leads outside
+		node.ok(node.put("/home/once", 0, nil))
+		node.hardLink("/home/once", inner+"/once")
+		node.unlink(inner + "/once") // Parent leads to where the file has no name
+		node.ok(node.put("/home/plain", 0, nil))
+
+		wants := map[string]nfsstatus.Status{
+			"/home/ann":         nfsstatus.OK,
+			"/home/plain":       nfsstatus.OK,
+			inner:               nfsstatus.ErrStale,
+			inner + "/sub":      nfsstatus.ErrStale,
+			inner + "/sub/page": nfsstatus.ErrStale,
+		}
+		if mayShare {
+			node.snapshot(outer, "s")
+			wants["/home/.snapshot/s/plain"] = nfsstatus.OK
+			wants["/home/.snapshot/s/ann/web/sub"] = nfsstatus.ErrStale
+			wants["/home/.snapshot/s/ann/web/sub/page"] = nfsstatus.ErrStale
+			wants[inner+"/sub/.snapshot"] = nfsstatus.ErrStale
+		}
+		old := map[string][]byte{}
+		for pathname := range wants {
+			old[pathname] = node.handleOf(outer, pathname)
+		}
+
+		node.exportSpecs(schema.ExportSpec{Path: outer}, schema.ExportSpec{Path: inner, MayShare: mayShare})
+		node.settle()
+		node.open()
+		for pathname, want := range wants {
+			node.wantResolved("the old handle of "+pathname, old[pathname], want)
+		}
+
+		// Whatever a lookup finds can be used.
+		for _, pathname := range []string{"/home/ann/notes", "/home/index", "/home/once"} {
+			node.wantResolved(pathname, node.handleOf(outer, pathname), nfsstatus.OK)
+		}
+		for relative := range node.list(inner) {
+			node.wantResolved(inner+relative, node.handleOf(inner, inner+relative), nfsstatus.OK)
+		}
+	}
+}
+
+func TestSharedExportHidesHistoryOfOtherPlaces(t *testing.T) {
+	node := newSharingSite(t)
+	node.ok(node.put("/home/drafts/secret", 0, []byte("x")))
+	node.snapshot("/home", "s")
+	node.unlink("/home/drafts/secret")
+	node.ok(node.move("/home/drafts", "/home/ann/web/public"))
+	node.share("/home/ann/web")
+
+	cred := &schema.Cred{Export: exportfs.ID("/home/ann/web")}
+	for dir, want := range map[string]nfsstatus.Status{"public": nfsstatus.ErrAccess, "sub": nfsstatus.OK} {
+		got := node.at("/home/ann/web/"+dir+"/.snapshot", func(tx *Tx, listing *schema.Inode) nfsstatus.Status {
+			_, status := tx.Tree.Lookup(cred, listing, "s")
+			return status
+		})
+		if got != want {
+			t.Errorf("the snapshot of %s: got %v, want %v", dir, got, want)
+		}
+	}
+}
+
+func TestMirrorMovesFilesOutOfSharedExport(t *testing.T) {
+	const inner = "/home/ann/web"
+	source := newSharingSite(t)
+	source.snapshot("/home", "first")
+
+	// The other side has all exports before it has any files.
+	mirror := newSite(t)
+	mirror.upgrade()
+	mirror.share(inner)
+	mirror.receiveHome(source, "", "first", true /* mirror */)
+	mirror.share(inner)
+
+	kept := mirror.handleOf(inner, inner+"/index")
+	dir := mirror.handleOf(inner, inner+"/sub")
+	file := mirror.handleOf(inner, inner+"/sub/page")
+	listing := mirror.handleOf(inner, inner+"/sub/.snapshot")
+	version := mirror.inodeAt(inner + "/sub/.snapshot/first")
+
+	source.ok(source.move(inner+"/sub", "/home/moved"))
+	source.snapshot("/home", "second")
+	mirror.receiveHome(source, "first", "second", true /* mirror */)
+
+	mirror.wantResolved("a file that has stayed", kept, nfsstatus.OK)
+	mirror.wantResolved("a directory that has left", dir, nfsstatus.ErrStale)
+	mirror.wantResolved("a file in that directory", file, nfsstatus.ErrStale)
+	mirror.wantResolved("its snapshots", listing, nfsstatus.ErrStale)
+	mirror.v.View(func(tx *Tx) {
+		if _, got := tx.Tree.Parent(&schema.Cred{Export: exportfs.ID(inner)}, version); got != nfsstatus.ErrAccess {
+			t.Errorf("the way from an old snapshot to the directory: got %v, want ErrAccess", got)
+		}
+	})
+
+	source.ok(source.move("/home/ann", "/home/anne"))
+	source.snapshot("/home", "third")
+	mirror.receiveHome(source, "second", "third", true /* mirror */)
+	if got := mirror.v.Exports(); len(got) != 1 {
+		t.Errorf("after its directory has moved, the exports are %v, want only the outer one", got)
+	}
+}
+
+func TestRestoreReplacesEmptyNestedExports(t *testing.T) {
+	source := newSharingSite(t)
+	source.snapshot("/home", "s")
+
+	for _, inner := range []string{"/home/ann", "/home/ann/web/sub"} {
+		restored := newSite(t)
+		restored.upgrade()
+		restored.share(inner)
+		restored.receiveHome(source, "", "s", false /* mirror */)
+
+		restored.share(inner)
+		if got, err := restored.v.Sharing([]string{inner}); err != nil || len(got) != 1 {
+			t.Errorf("got the sharing exports %v, %v; want %s", got, err, inner)
+		}
+	}
+
+	// An export with files never gives way.
+	occupied := newSite(t)
+	occupied.upgrade()
+	occupied.share("/home/ann/web")
+	occupied.ok(occupied.put("/home/ann/web/own", 0, nil))
+	occupied.refuses(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/home", ID: "s"}},
+		cause.Conflict, "not empty")
+}
+
+func TestSuccessorKeepsSubtreeCheck(t *testing.T) {
+	const inner = "/home/ann/web"
+	node := newSharingSite(t)
+	old := node.handleOf("/home", inner+"/index")
+	node.share(inner)
+	current := node.handleOf(inner, inner+"/index")
+
+	older := node.successorAt(clusterversion.SharedDatasets - 1)
+	older.wantResolved("an old handle in a cluster without the check", old, nfsstatus.ErrStale)
+
+	next := node.successorAt(clusterversion.SharedDatasets)
+	next.wantResolved("an old handle of the outer export", old, nfsstatus.ErrStale)
+	next.wantResolved("a handle of the inner export", current, nfsstatus.OK)
+	if got, err := next.v.Sharing([]string{inner}); err != nil || len(got) != 1 {
+		t.Errorf("got the sharing exports %v, %v; want %s", got, err, inner)
+	}
+}

@@ -1,0 +1,154 @@
+package data
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"holdfast/internal/cli"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/test/clitest"
+	"holdfast/test/nodetest"
+)
+
+const everyone = "10.0.0.0/24:rw,no_root_squash,insecure"
+
+// newHomeSite returns a cluster whose export /home has the file web/index, a snapshot and a backup.
+func newHomeSite(t *testing.T) (site *clitest.Fleet, repository string) {
+	site = clitest.NewFleet(t, "a").InitAndJoin()
+	run := site.On("a")
+	run(cli.ExitOK, "volume", "create", "main", "--address", "10.0.0.100/24", "--copies", "1",
+		"--export", "/home", "--client", everyone)
+	site.Await("a", "/home", "quota", "list", "main")
+
+	home := site.Mount("3", "/home")
+	_, err := home.Mkdir(site.Context(), home.Root(), "web", 0o777)
+	site.Must(err)
+	site.MustWrite(site.Mount("3", "/home/web"), "index", []byte("first"))
+
+	repository = t.TempDir()
+	run(cli.ExitOK, "snapshot", "create", "main", "/home", "monday")
+	run(cli.ExitOK, "backup", "set", "main", "job", "--repository", repository)
+	run(cli.ExitOK, "backup", "run", "main")
+	return site, repository
+}
+
+// walk looks up a path from the root of a mount.
+func walk(site *clitest.Fleet, mounted nfsclient.Client, path string) (handle nfsclient.Handle, err error) {
+	handle = mounted.Root()
+	for name := range strings.SplitSeq(path, "/") {
+		if handle, _, err = mounted.Lookup(site.Context(), handle, name); err != nil {
+			break
+		}
+	}
+	return handle, err
+}
+
+func wantStatus(t *testing.T, what string, err error, want nfsstatus.Status) {
+	t.Helper()
+	got := nfsstatus.OK
+	if refused, ok := errors.AsType[*nfsclient.Error](err); ok {
+		got = refused.Status
+	} else if err != nil {
+		t.Fatalf("%s: %v", what, err)
+	}
+	if got != want {
+		t.Errorf("%s: got %v, want %v", what, got, want)
+	}
+}
+
+func TestExportSubdirectory(t *testing.T) {
+	for _, version := range []string{"3", "4.1"} {
+		t.Run(version, func(t *testing.T) { nodetest.Run(t, func(t *testing.T) { exportSubdirectory(t, version) }) })
+	}
+}
+
+func exportSubdirectory(t *testing.T, version string) {
+	site, _ := newHomeSite(t)
+	ctx := site.Context()
+	run := site.On("a")
+
+	home := site.Mount(version, "/home")
+	open, err := home.Open(ctx, home.Root(), "open", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	site.Must(err)
+	oldIndex, err := walk(site, home, "web/index")
+	site.Must(err)
+
+	out := run(cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.9.9.9")
+	clitest.Mentions(t, out, "stay in the snapshots, backups and quota of /home",
+		"holdfast export set main /home/web --add-client "+everyone)
+	if strings.Contains(out, "backup job") {
+		t.Errorf("want no warning that the backup job ends there, got:\n%s", out)
+	}
+
+	// The outer export's clients notice only that they cannot get into the directory, by any way.
+	site.Must(open.Write(ctx, []byte("still open"), 0))
+	_, err = home.GetAttr(ctx, oldIndex)
+	wantStatus(t, "an old handle in the directory", err, nfsstatus.ErrStale)
+	for _, path := range []string{"web", ".snapshot/monday/web"} {
+		_, err = walk(site, home, path)
+		wantStatus(t, "a lookup of "+path, err, nfsstatus.ErrAccess)
+		_, err = site.TryMount(ctx, nfsclient.Config{Export: "/home/" + path, Version: version})
+		if err == nil {
+			t.Errorf("%s could be mounted without being admitted", path)
+		}
+	}
+
+	run(cli.ExitOK, "export", "set", "main", "/home/web", "--add-client", everyone)
+	web := site.Mount(version, "/home/web")
+	site.MustWrite(web, "index", []byte("second"))
+	for _, path := range []string{"web/index", ".snapshot/monday/web/index", "web/.snapshot/monday/index"} {
+		_, err = walk(site, home, path)
+		wantStatus(t, "a lookup of "+path, err, nfsstatus.OK)
+	}
+	dir, err := walk(site, home, "web")
+	site.Must(err)
+	wantStatus(t, "a rename across the boundary", home.Rename(ctx, dir, "index", home.Root(), "index"), nfsstatus.ErrXDev)
+
+	// Only a quota or snapshots of its own are refused, and so is what would leave it without any.
+	clitest.Mentions(t, run(cli.ExitFailed, "export", "set", "main", "/home/web", "--snapshots", "daily=7"),
+		"nothing was changed", "let it share those of /home")
+	clitest.Mentions(t, run(cli.ExitFailed, "snapshot", "create", "main", "/home/web"), "name that export instead")
+	clitest.Mentions(t, run(cli.ExitFailed, "export", "remove", "main", "/home"), "remove it first")
+	if out := run(cli.ExitOK, "export", "set", "main", "/home", "--snapshots", "daily=7"); strings.Contains(out, "web") {
+		t.Errorf("want no warning about the subdirectory, got:\n%s", out)
+	}
+
+	run(cli.ExitOK, "backup", "run", "main")
+	run(cli.ExitOK, "backup", "restore", "main", "--path", "/home/web/index", "--to", "/home/web/restored")
+	site.MustRead(web, "restored", []byte("second"))
+	run(cli.ExitOK, "volume", "check", "main")
+
+	clitest.Mentions(t, run(cli.ExitOK, "export", "remove", "main", "/home/web", "--delete-data", "--yes=/home/web"),
+		"snapshots and backups of /home still have the files")
+	_, err = walk(site, home, "web")
+	wantStatus(t, "the deleted directory", err, nfsstatus.ErrNoEnt)
+	site.MustRead(site.Mount(version, "/home/.snapshot/monday/web"), "index", []byte("first"))
+	run(cli.ExitOK, "volume", "check", "main")
+}
+
+// TestRestoreWithSubdirectoryExport restores into a volume that has all its exports already, as
+// after `holdfast config apply` on a new cluster.
+func TestRestoreWithSubdirectoryExport(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site, repository := newHomeSite(t)
+		run := site.On("a")
+		answer(site, "a", "yes", cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.0.0.91:ro")
+		site.MustWrite(site.Mount("3", "/home/web"), "index", []byte("second"))
+		run(cli.ExitOK, "backup", "run", "main")
+
+		run(cli.ExitOK, "volume", "create", "new", "--address", "10.0.0.101/24", "--copies", "1",
+			"--export", "/home", "--export", "/home/web", "--client", everyone)
+		site.Await("a", "/home/web", "quota", "list", "new")
+		out := run(cli.ExitOK, "backup", "restore", "new", "--repository", repository)
+		if strings.Contains(out, "/home/web") {
+			t.Errorf("want no word of a missing export, got:\n%s", out)
+		}
+
+		site.Addr = "10.0.0.101:2049"
+		site.Await("a", "", "export", "set", "new", "/home/web", "--audit", "changes")
+		site.MustRead(site.Mount("3", "/home/web"), "index", []byte("second"))
+		run(cli.ExitOK, "volume", "check", "new")
+	})
+}
