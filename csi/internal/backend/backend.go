@@ -95,10 +95,9 @@ const (
 	// firstPause and maxPause bound the pause before an operation is repeated on the same node.
 	firstPause = 10 * time.Millisecond
 	maxPause   = 500 * time.Millisecond
-	// maxConflicts is how often an operation is repeated on a node after the HTTP status Conflict,
-	// before that status counts as final. Any step of an operation can conflict with the same step
-	// of an abandoned attempt that a node is still executing.
-	maxConflicts = 4
+	// maxRaces is how often an operation is repeated on a node after a refusal for which mayBeRace
+	// is true, before that refusal counts as final.
+	maxRaces = 4
 	// replyMargin is how long before its caller's deadline an operation ends, at most, so that the
 	// caller still receives the cause of a timeout.
 	replyMargin = time.Second
@@ -168,6 +167,15 @@ var finalCodes = map[int]codes.Code{
 	http.StatusInsufficientStorage: codes.ResourceExhausted,
 }
 
+// mayBeRace reports whether a refusal may be due to a concurrent event rather than to the request.
+// Any step of an operation can conflict with the same step of an abandoned attempt that a node is
+// still executing. And a request is forbidden if the user's token is set while it is under way,
+// which each server does when it starts or finds a new token in its Secret.
+func mayBeRace(err error) bool {
+	code := api.HTTPStatus(err)
+	return code == http.StatusConflict || code == http.StatusForbidden
+}
+
 // repeat runs an operation on this node, and repeats it while it returns ErrAgain or collides with
 // a concurrent change. If ctx ends between two attempts, the error wraps ErrAgain.
 func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Client) error) error {
@@ -179,14 +187,13 @@ func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Clie
 	var progress atomic.Pointer[string]
 	ctx = client.WithProgress(ctx, func(text string) { progress.Store(&text) })
 
-	conflicts := 0
+	races := 0
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
 		err := op(ctx, nodeAPI)
 		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil
 		switch {
-		case api.HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
-			// The conflict may be with an abandoned attempt that a node is still executing.
-			conflicts++
+		case mayBeRace(err) && races < maxRaces:
+			races++
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case api.HTTPStatus(err) == http.StatusPreconditionFailed:
 			// The configuration has changed since the operation read it.
