@@ -92,7 +92,8 @@ func (h *harness) setExports(paths ...string) {
 }
 
 // Handles follow the rules of the export that a file currently belongs to. Handles issued while it
-// belonged to another export are stale.
+// belonged to another export are stale. Before the subtree check, their seals must see to that;
+// TestSubtreeCheck covers later versions.
 func TestHandlesWhenExportsChange(t *testing.T) {
 	const inner = "/data/secret"
 	for _, test := range []struct {
@@ -122,7 +123,8 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 		{"gone and made anew", [][]string{{"/data"}}, [][]string{{inner}, {"/data"}}, nfsstatus.ErrStale, nfsstatus.OK},
 	} {
 		node := newHarness(t, store.NewMem())
-		node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+		version := VersionPayload(clusterversion.SharedDatasets-1, schema.Secret{1})
+		node.mustApply(Entry{Kind: EntryVersion, Payload: version})
 		for _, paths := range test.first {
 			node.setExports(paths...)
 		}

@@ -128,7 +128,7 @@ func TestLifeOfOldHandles(t *testing.T) {
 		"a nested export": {func(node *site) *site {
 			node.export("/a", "/a/d")
 			return node
-		}, true, false, false, 40},
+		}, true, false, true, 40},
 		"exported again": {func(node *site) *site {
 			node.export()
 			node.export("/a")

@@ -277,9 +277,9 @@ func TestRestoreReplacesEmptyNestedExports(t *testing.T) {
 func TestSuccessorKeepsSubtreeCheck(t *testing.T) {
 	const inner = "/home/ann/web"
 	node := newSharingSite(t)
-	old := node.handleOf("/home", inner+"/index")
+	old := node.handleOf("/home", inner+"/sub") // A successor keeps only the handles of directories.
 	node.share(inner)
-	current := node.handleOf(inner, inner+"/index")
+	current := node.handleOf(inner, inner+"/sub")
 
 	older := node.successorAt(clusterversion.SharedDatasets - 1)
 	older.wantResolved("an old handle in a cluster without the check", old, nfsstatus.ErrStale)

@@ -139,8 +139,8 @@ func TestRestoreWithSubdirectoryExport(t *testing.T) {
 		run(cli.ExitOK, "backup", "run", "main")
 
 		run(cli.ExitOK, "volume", "create", "new", "--address", "10.0.0.101/24", "--copies", "1",
-			"--export", "/home", "--export", "/home/web", "--client", everyone)
-		site.Await("a", "/home/web", "quota", "list", "new")
+			"--export", "/home", "--client", everyone)
+		run(cli.ExitOK, "export", "add", "new", "/home/web", "--client", everyone)
 		out := run(cli.ExitOK, "backup", "restore", "new", "--repository", repository)
 		if strings.Contains(out, "/home/web") {
 			t.Errorf("want no word of a missing export, got:\n%s", out)
