@@ -187,6 +187,25 @@ func TestViews(t *testing.T) {
 	}
 }
 
+// TestRefusedClient mounts an export that lists another client.
+func TestRefusedClient(t *testing.T) {
+	site := startSite(t, calmTick)
+	site.check(site.Holdfast(t.Context(), site.Nodes[0], "volume", "create", "lab", "--listen", site.address(7),
+		"--export", "/lab", "--client", "192.0.2.1:rw"))
+	mount := nfsclient.Config{Address: site.address(7), Export: "/lab"}
+	if _, err := nfsclient.MountV4(t.Context(), mount); err == nil {
+		t.Fatal("the client was not refused")
+	}
+
+	page := site.open(site.Nodes[0])
+	page.visit("clients")
+	page.Await("main", "Refused clients.*only 192.0.2.1.*holdfast export set lab /lab --add-client")
+	page.Audit("refused-clients")
+
+	page.visit("volumes/lab")
+	page.Await("main", `Available to clients.*% full`)
+}
+
 // TestHostileNames lets a client and a user choose names that would be markup. A script would open
 // a message box or violate the page's policy, either of which fails the test.
 func TestHostileNames(t *testing.T) {
