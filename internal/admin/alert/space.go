@@ -400,7 +400,8 @@ func snapshotHolders(volume *api.VolumeStatus) string {
 // sizeRemedy returns the remedy for a volume that is close to its configured size.
 func sizeRemedy(volume *api.VolumeStatus) remedy {
 	resize := holdfast("volume", "set", volume.Name, "--size", "SIZE").fillIn("SIZE")
-	return join(other("Remove files"+largestExportText(volume)), run(", or raise the limit with ", resize)).when(api.IfWanted)
+	remove := other("Remove files" + largestExportText(volume))
+	return join(remove, run(", or raise the limit with ", resize)).when(api.IfWanted)
 }
 
 // withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could

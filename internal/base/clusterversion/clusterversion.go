@@ -174,6 +174,7 @@ const ResumedMoves = release12
 
 // FormerNodeEvents makes the events about a replaced node say which node it was.
 const FormerNodeEvents = release12
+
 // SharedDatasets lets an export of an existing subdirectory leave its files in the dataset of the
 // enclosing export, and confines handles by a subtree check instead of making them all stale.
 const SharedDatasets = release12

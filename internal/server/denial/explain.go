@@ -48,7 +48,8 @@ func (r *Record) Explain(volumeName string, table *export.Table) (api.RefusedCli
 		path = target.Path
 	}
 	entry := refused.Address + ":" + strings.Join(options, ",")
-	refused.Command = "holdfast export set " + volumeName + " " + shell.Quote(path) + " --add-client " + shell.Quote(entry)
+	refused.Command = "holdfast export set " + volumeName + " " + shell.Quote(path) +
+		" --add-client " + shell.Quote(entry)
 	return refused, true
 }
 

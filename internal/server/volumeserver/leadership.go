@@ -46,7 +46,7 @@ type leadership struct {
 	watchDenials     func(context.Context) // Server.watchDenials
 	notices          *outage.Notices       // may be nil
 	reopened         bool                  // the replica existed before this server opened it
-	frontMu          wait.Mutex            // serializes newNFS4Leader, which may wait for the disk and so cannot hold mu
+	frontMu          wait.Mutex            // serializes newNFS4Leader, which may wait and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
