@@ -269,7 +269,7 @@ func (o *office) replaceDisk() {
 	o.must("c", "holdfast node disk replace big")
 }
 
-// replaceNode ends with backups by the new node, whose unit nobody has edited.
+// replaceNode ends with backups by the new node, whose unit has not been edited.
 func (o *office) replaceNode() {
 	o.boot("b")
 	o.install("b", "1.2.0")

@@ -136,8 +136,8 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 }
 
 // warningsOf returns the drawbacks of applying the file's spec, which results in next. Only the
-// volumes know which nested exports stay part of the enclosing ones, so the cluster is asked if that
-// could make a warning needless.
+// volumes know which nested exports stay part of the enclosing ones, so the cluster is asked if
+// that could make a warning needless.
 func warningsOf(ctx context.Context, c *client.Client, cfg *api.Config, spec, next *config.Spec) []string {
 	warnings := next.Warnings(&cfg.Spec, nil /* sharing */)
 

@@ -263,7 +263,6 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	}
 	if seed%3 != 2 {
 		model.upgrade()
-		model.mirror.upgrade()
 	}
 
 	for _, pathname := range []string{"/one", "/two"} {

@@ -124,7 +124,7 @@ func (v *Volume) FindPaths(
 }
 
 // CheckExport returns an error if a new export would be left out of the table, because a component
-// of its path exists and is not a directory, or because a transfer may still bring its directory.
+// of its path exists and is not a directory, or a transfer may still bring its directory.
 func (v *Volume) CheckExport(spec *schema.ExportSpec) (err error) {
 	v.View(func(tx *Tx) {
 		tx.meta.Internal = true // The lookups must see the current files, even during a transfer.
@@ -137,7 +137,8 @@ func (v *Volume) CheckExport(spec *schema.ExportSpec) (err error) {
 	return err
 }
 
-// checkExportPath checks the components of a path. It stops at the first component that it cannot find.
+// checkExportPath checks the components of a path. It stops at the first component that it cannot
+// find.
 func (tx *Tx) checkExportPath(path string) error {
 	inode, status := tx.meta.Newest(schema.RootIno)
 	if status != nfsstatus.OK {

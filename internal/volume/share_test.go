@@ -219,7 +219,6 @@ func TestMirrorMovesFilesOutOfSharedExport(t *testing.T) {
 	mirror.upgrade()
 	mirror.share(inner)
 	mirror.receiveHome(source, "", "first", true /* mirror */)
-	mirror.share(inner)
 
 	kept := mirror.handleOf(inner, inner+"/index")
 	dir := mirror.handleOf(inner, inner+"/sub")
@@ -243,10 +242,15 @@ func TestMirrorMovesFilesOutOfSharedExport(t *testing.T) {
 
 	source.ok(source.move("/home/ann", "/home/anne"))
 	source.snapshot("/home", "third")
-	mirror.receiveHome(source, "second", "third", true /* mirror */)
-	if got := mirror.v.Exports(); len(got) != 1 {
-		t.Errorf("after its directory has moved, the exports are %v, want only the outer one", got)
+	mirror.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/home", ID: "third", Base: named("second").ID}})
+	options := snapdiff.SendOptions{Path: "/home", Base: named("second").ID, Target: named("third").ID}
+	if err := send(source, options, mirror, "/home", "third", nil /* interrupt */); !errors.Is(err, cause.Conflict) {
+		t.Errorf("a transfer that moves the exported directory: got %v, want Conflict", err)
 	}
+
+	mirror.share()
+	options.Cursor = mirror.cursor("/home")
+	check(t, send(source, options, mirror, "/home", "third", nil /* interrupt */))
 }
 
 func TestRestoreReplacesEmptyNestedExports(t *testing.T) {
@@ -259,9 +263,8 @@ func TestRestoreReplacesEmptyNestedExports(t *testing.T) {
 		restored.share(inner)
 		restored.receiveHome(source, "", "s", false /* mirror */)
 
-		restored.share(inner)
-		if got, err := restored.v.Sharing([]string{inner}); err != nil || len(got) != 1 {
-			t.Errorf("got the sharing exports %v, %v; want %s", got, err, inner)
+		if got := restored.v.Exports(); len(got) != 2 || got[1].Root != restored.inodeAt(inner).Ino {
+			t.Errorf("got the exports %+v, want %s on its restored directory", got, inner)
 		}
 	}
 

@@ -17,7 +17,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/base/cause"
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
@@ -795,21 +794,6 @@ func (s *site) cursor(path string) []byte {
 	return info.Transfer.Cursor
 }
 
-// exportInMirror gives one of the mirror's directories an export that is only an access rule. The
-// next transfers must arrive all the same, although they may move or remove that directory.
-func (m *snapshotModel) exportInMirror() {
-	if info, _ := m.mirror.v.Dataset("/copy"); info.Transfer != nil {
-		return
-	}
-	// The choice takes no random number, so that the rest of the seed's story stays the same.
-	for _, dir := range slices.Backward(slices.Sorted(maps.Keys(m.mirrored.tree))) {
-		if dir != "" && m.mirrored.tree[dir].typ == schema.TypeDir {
-			m.mirror.exportSpecs(schema.ExportSpec{Path: "/copy"}, schema.ExportSpec{Path: "/copy" + dir, MayShare: true})
-			return
-		}
-	}
-}
-
 // transfer brings the mirror to a snapshot, which may be older than its present one.
 func (m *snapshotModel) transfer(export *modelDataset, snapshot *modelSnapshot) {
 	to := m.mirror
@@ -820,9 +804,6 @@ func (m *snapshotModel) transfer(export *modelDataset, snapshot *modelSnapshot) 
 		info, _ := to.v.Dataset("/copy")
 		options.Base = named(m.mirrored.name).ID
 		begin.Base = info.MatchingSnapshotID
-	}
-	if m.mirrored != nil && to.v.Version() >= clusterversion.SharedDatasets {
-		m.exportInMirror()
 	}
 	to.run(dataset.Command{BeginTransfer: &begin})
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -13,6 +14,7 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/dataset"
@@ -124,8 +126,8 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 // shutOutWarnings names the clients that a new export in another one takes an existing directory
 // from. If the leader cannot be asked, the directory is assumed to exist.
 func (w Volumes) shutOutWarnings(ctx context.Context, before *config.VolumeSpec, export *config.Export) []string {
-	warnings := before.ShutOutWarnings(export)
-	if len(warnings) == 0 || export.IsClaim() {
+	clients := before.ShutOut(export)
+	if len(clients) == 0 || export.IsClaim() {
 		return nil
 	}
 
@@ -136,7 +138,17 @@ func (w Volumes) shutOutWarnings(ctx context.Context, before *config.VolumeSpec,
 	if err == nil && len(survey.Existing) == 0 {
 		return nil
 	}
-	return warnings
+
+	var matches []string
+	command := []string{"holdfast export set", before.Name, shell.Quote(export.Path)}
+	for _, client := range clients {
+		matches = append(matches, client.Match)
+		command = append(command, "--add-client", shell.Quote(client.Flag()))
+	}
+	return []string{fmt.Sprintf(
+		"volume %s: only its own client list applies in %s, so the other clients of %s (%s) can no longer use it. "+
+			"To keep their access, run `%s`",
+		before.Name, export.Path, before.ExportOf(export.Path).Path, api.List(matches), strings.Join(command, " "))}
 }
 
 // surveyed returns the part of a change to one export that directoryWarnings must examine.
@@ -396,11 +408,6 @@ func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Chan
 		return api.Change{}, err
 	}
 
-	holder := path
-	if exported {
-		holder = volume.Spec.Holder(volume.Spec.Export(path), w.sharing(ctx, &volume.Spec, &volume.Spec)).Path
-	}
-
 	// The deletion must not stop halfway because the caller has gone.
 	ctx = context.WithoutCancel(ctx)
 	change := api.Change{Revision: state.Revision}
@@ -437,13 +444,6 @@ func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Chan
 		return change, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
 	}
 
-	if holder != path {
-		change.Warnings = append(change.Warnings, fmt.Sprintf(
-			"volume %s: any snapshots and backups of %s still have the files of %s, for the clients of %[2]s too",
-			name, holder, path))
-		w.recordEvent(ctx, name, "the files of %s were deleted", path)
-		return change, nil
-	}
 	w.recordEvent(ctx, name, "the files and snapshots of %s were deleted", path)
 	return change, nil
 }

@@ -65,8 +65,12 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 		lockNote = ", locked until " + lockText(request.LockedUntil)
 	}
 
+	separation := w.separationWarnings(ctx, name, request.Path)
 	if err := w.Exec(ctx, name, dataset.Command{CreateSnapshot: create}); err != nil {
 		return nil, err
+	}
+	for _, warning := range separation {
+		apiserver.Warn(ctx, "%s", warning)
 	}
 	where := cmp.Or(request.Path, "all exports")
 	w.recordEvent(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lockNote)
@@ -87,6 +91,28 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 		w.warnOfLeftovers(ctx, taken)
 	}
 	return taken, nil
+}
+
+// separationWarnings names the protections that the export at path loses by a snapshot of its own,
+// if it has shared the dataset of an enclosing export so far.
+func (w Volumes) separationWarnings(ctx context.Context, name, path string) []string {
+	_, volume, err := w.volume(ctx, name)
+	if err != nil || path == "" {
+		return nil
+	}
+	spec := &volume.Spec
+	export := spec.Export(path)
+	if export == nil || export.IsClaim() {
+		return nil
+	}
+
+	holder := spec.Holder(export, w.sharing(ctx, spec, spec))
+	if holder == export {
+		return nil
+	}
+	separate := fmt.Sprintf("volume %s: %s has snapshots of its own now, so it is no longer in those of %s",
+		name, path, holder.Path)
+	return append([]string{separate}, spec.LossWarnings(holder, export)...)
 }
 
 // checkManualName returns an error if a snapshot that is taken on request may not have the name.
@@ -386,6 +412,14 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 		return api.Change{}, err
 	}
 
+	// The clone has the files of the exports that share the snapshot, but not their client lists.
+	sharing := w.sharing(ctx, &volume.Spec, &volume.Spec)
+	exposed := volume.Spec.LossWarningsBelow(request.Path, &export, sharing)
+	if len(exposed) > 0 && len(request.Clients) == 0 {
+		return api.Change{}, conflict("nothing was cloned, because the clone would have the files of a nested export "+
+			"too: specify which clients may mount it (--client). %s", exposed[0])
+	}
+
 	set := &cluster.SetExport{Volume: name, Path: request.To, Export: &export, Add: true}
 	if err := w.checkExport(ctx, &volume.Spec, set); err != nil {
 		return api.Change{}, err
@@ -414,7 +448,7 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 			name, request.To, err)
 	}
 
-	for _, warning := range volume.Spec.LossWarnings(source, &export) {
+	for _, warning := range append(volume.Spec.LossWarnings(source, &export), exposed...) {
 		// If the clone is nested in its source, commitExport has given the same warning.
 		if !slices.Contains(change.Warnings, warning) {
 			change.Warnings = append(change.Warnings, warning)

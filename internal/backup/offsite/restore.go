@@ -206,7 +206,7 @@ func (js *Jobs) finishParts(ctx context.Context, parts []part, result *api.Resto
 		if piece.inPlace() && js.Spec().Export(piece.destination) == nil {
 			result.Unexported = append(result.Unexported, piece.destination)
 		}
-		result.Warnings = append(result.Warnings, js.lossWarnings(piece)...)
+		result.Warnings = append(result.Warnings, js.lossWarnings(piece, parts)...)
 
 		if !piece.inPlace() {
 			js.discard(ctx, piece)
@@ -247,8 +247,8 @@ func (p *part) brings(ctx context.Context, reader *repository.Reader, target str
 }
 
 // lossWarnings compares the protections of a part's destination with those that the export from
-// which it was backed up has now.
-func (js *Jobs) lossWarnings(piece *part) []string {
+// which it was backed up has now, and with those of the nested exports whose files it includes.
+func (js *Jobs) lossWarnings(piece *part, all []part) []string {
 	spec := js.Spec()
 	origin := spec.Export(piece.source.Export)
 	if origin == nil {
@@ -263,7 +263,21 @@ func (js *Jobs) lossWarnings(piece *part) []string {
 			destination.Clients = append(destination.Clients, config.Client{Match: client.Match})
 		}
 	}
-	return spec.LossWarnings(origin, destination)
+	warnings := spec.LossWarnings(origin, destination)
+
+	// Files that return to their own paths come under their own exports again.
+	source := path.Join(piece.source.Export, piece.source.Path)
+	if source == piece.destination {
+		return warnings
+	}
+	included := spec.MayShare()
+	for i := range all {
+		delete(included, all[i].source.Export)
+	}
+	if around := spec.ExportOf(source); included[around.Path] {
+		source = around.Path
+	}
+	return append(warnings, spec.LossWarningsBelow(source, destination, included)...)
 }
 
 // digest returns a short hash of a list of texts. Quoting them keeps their boundaries apart.

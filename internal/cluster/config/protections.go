@@ -158,16 +158,9 @@ func lostProtections(old *nesting, source *Export, next *nesting, destination *E
 		return nil
 	}
 
-	var lost []string
-	if source.Traits().Audit > destination.Traits().Audit {
-		lost = append(lost, "audit "+source.Audit)
-	}
-	lost = append(lost, lostRestrictions(source.Clients, destination.Clients)...)
-	if looser(destination.Limit.Ops, source.Limit.Ops) || looser(destination.Limit.Bytes, source.Limit.Bytes) {
-		lost = append(lost, "limit "+source.Limit.String())
-	}
+	lost := lostAccessRules(source, destination)
 
-	// The other protections concern the files, and not the way in which clients reach them.
+	// The other protections belong to the exports that have the files.
 	source = old.holder(source)
 	destination = next.holder(destination)
 	if source.Path == destination.Path {
@@ -189,6 +182,20 @@ func lostProtections(old *nesting, source *Export, next *nesting, destination *E
 		if job.selects(source.Path) && !next.Backup(job.Name).selects(destination.Path) {
 			lost = append(lost, "backup job "+job.Name)
 		}
+	}
+	return lost
+}
+
+// lostAccessRules is the part of lostProtections that concerns the way in which clients reach
+// files.
+func lostAccessRules(source, destination *Export) []string {
+	var lost []string
+	if source.Traits().Audit > destination.Traits().Audit {
+		lost = append(lost, "audit "+source.Audit)
+	}
+	lost = append(lost, lostRestrictions(source.Clients, destination.Clients)...)
+	if looser(destination.Limit.Ops, source.Limit.Ops) || looser(destination.Limit.Bytes, source.Limit.Bytes) {
+		lost = append(lost, "limit "+source.Limit.String())
 	}
 	return lost
 }

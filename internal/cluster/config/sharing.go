@@ -1,12 +1,10 @@
 package config
 
 import (
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
-	"holdfast/internal/base/shell"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Sharing is a set of nested exports that are only access rules, by path. Their files are part of
@@ -101,21 +99,16 @@ func (v *VolumeSpec) ShutOut(export *Export) []Client {
 	})
 }
 
-// ShutOutWarnings describes the result of ShutOut, with the command that undoes it.
-func (v *VolumeSpec) ShutOutWarnings(export *Export) []string {
-	clients := v.ShutOut(export)
-	if len(clients) == 0 {
-		return nil
+// LossWarningsBelow is like LossWarnings for a copy of the directory dir, which comes under the
+// export to together with the files of the sharing exports at or below it.
+func (v *VolumeSpec) LossWarningsBelow(dir string, to *Export, sharing Sharing) (warnings []string) {
+	places := &nesting{VolumeSpec: v, exports: indexExports(v), sharing: sharing}
+	for _, path := range sharing.Paths() {
+		inner := places.exports[path]
+		if inner == nil || (path != dir && !exportfs.IsBelow(path, dir)) || len(warnings) == maxNestingWarnings {
+			continue
+		}
+		warnings = append(warnings, v.lossWarnings(inner, to, lostAccessRules(inner, to))...)
 	}
-
-	var matches []string
-	var flags strings.Builder
-	for _, client := range clients {
-		matches = append(matches, client.Match)
-		flags.WriteString(" --add-client " + shell.Quote(client.Flag()))
-	}
-	return []string{fmt.Sprintf(
-		"volume %s: only its own client list applies in %s, so the other clients of %s (%s) can no longer use it. "+
-			"To keep their access, run `holdfast export set %[1]s %[5]s%[6]s`",
-		v.Name, export.Path, v.ExportOf(export.Path).Path, join(matches), shell.Quote(export.Path), &flags)}
+	return warnings
 }

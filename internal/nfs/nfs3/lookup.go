@@ -36,8 +36,12 @@ func (c *call) lookup() bool {
 	separateExport := inner && export.ID != dir.handle.Export
 	if separateExport {
 		// An export's rules apply however it was reached.
-		if _, usable := c.req.Rule(export.ID); !usable {
+		rule, usable := c.req.Rule(export.ID)
+		if !usable {
 			c.req.Denial = volume.Denial{Kind: volume.DeniedEntry, Export: export.ID}
+			return c.fail(stAccess, &dir)
+		}
+		if rule.NoSnapshotDir && inode.Ino.IsVirtual() {
 			return c.fail(stAccess, &dir)
 		}
 		found.handle.Export = export.ID

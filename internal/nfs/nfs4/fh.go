@@ -124,6 +124,8 @@ func (c *compound) childHandle(inode *schema.Inode, rule exportfs.Rule) (filehan
 	if export, inner := c.tx.Handles().Inner(inode.Ino); inner && export.ID != rule.Export {
 		listed, usable := c.req.ListedRule(export.ID)
 		switch {
+		case usable && listed.NoSnapshotDir && inode.Ino.IsVirtual():
+			return filehandle{}, nfsstatus.ErrAccess
 		case usable:
 			return c.enter(inode, listed), nfsstatus.OK
 		case c.pseudo.has(export.Path):

@@ -230,12 +230,11 @@ func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 	target := cmd.Path
 	if cmd.Prepare {
 		dataset, refusal := dm.separate(target)
-		switch {
-		case refusal == nil:
+		if refusal == nil {
 			dm.tx.Datasets.Edit(dataset).Detached = true
-		case dm.tx.Datasets.SharedAt(target) != nil:
-			// Closing it would hide nothing, because the enclosing export's snapshots have its files.
-			return nil
+		} else if outer := dm.tx.Datasets.SharedAt(target); outer != nil {
+			return schema.Refuse(cause.Conflict, "the files of %s are part of %s and of its snapshots: "+
+				"delete them on a client, and then remove the export without --delete-data", target, outer.Path)
 		}
 		return refusal
 	}

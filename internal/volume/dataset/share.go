@@ -2,9 +2,9 @@ package dataset
 
 import (
 	"slices"
-	"strings"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
@@ -12,9 +12,10 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// An export with schema.Export.MayShare is only an access rule for a path. If a restore or a mirror
-// brings a directory for that path, or takes it away, the files win: the export is withdrawn from
-// the table, and the leader publishes it again for whatever is at its path afterward.
+// An export with schema.Export.MayShare is only an access rule for a path. While it has no files,
+// its directory is a placeholder, which makes way for the one that a restore or a mirror brings.
+// The export has no directory until that transfer ends, and is then bound to whatever is at its
+// path.
 
 // maxVacatedDirs limits the directories that one call of Vacate examines.
 const maxVacatedDirs = 256
@@ -58,54 +59,52 @@ func (dm *Manager) AwaitedTransfer(spec *schema.ExportSpec) *schema.Dataset {
 	return nil
 }
 
-// Unpin withdraws the exports at or below dir if only they keep it from being moved or removed, and
-// reports whether it has done so.
-func (dm *Manager) Unpin(dir *schema.Inode) bool {
-	path := dm.pinnedPath(dir)
-	if path == "" {
-		return false
+// Rebind gives the exports in a dataset that have lost their placeholders the directories that are
+// at their paths now. It must run in the entry that ends a transfer, so that the clients of the
+// enclosing export never see those unprotected. An export without a directory leaves the table, and
+// the leader adds it again like a new one.
+func (dm *Manager) Rebind(dataset *schema.Dataset) {
+	isUnbound := func(export schema.Export) bool {
+		if !exportfs.IsBelow(export.Path, dataset.Path) {
+			return false
+		}
+		_, status := dm.tx.Newest(export.Root)
+		return status == nfsstatus.ErrStale
+	}
+	if dm.tx.State.Version < clusterversion.SharedDatasets || !slices.ContainsFunc(dm.tx.Exports(), isUnbound) {
+		return
 	}
 
-	within := func(other string) bool { return other == path || exportfs.IsBelow(other, path) }
-	hasDataset := len(dm.tx.Datasets.Where(func(dataset *schema.Dataset) bool { return within(dataset.Path) })) > 0
-	needsDataset := slices.ContainsFunc(dm.tx.Exports(), func(export schema.Export) bool {
-		return within(export.Path) && !export.MayShare
-	})
-	if hasDataset || needsDataset {
-		return false
+	var table []schema.Export
+	for _, export := range dm.tx.Exports() {
+		if isUnbound(export) {
+			dir, missing := dm.resolvePath(export.Path)
+			if missing != nil || dir.Type != schema.TypeDir {
+				continue
+			}
+			export.Root = dir.Ino
+			export.Since = dm.tx.Index
+			export.SubtreeCheck = true
+		}
+		table = append(table, export)
 	}
-
-	dm.withdraw(func(export schema.Export) bool { return within(export.Path) })
-	return true
+	dm.tx.PutExports(table)
+	dm.Reshape()
 }
 
-// pinnedPath returns the path of dir if it is the directory of an export with MayShare, or leads to
-// one. Otherwise it returns "".
-func (dm *Manager) pinnedPath(dir *schema.Inode) string {
+// SharingBelow returns the path of an export that shares a dataset, and whose directory is dir or
+// lies below it. It returns "" if there is none.
+func (dm *Manager) SharingBelow(dir *schema.Inode) string {
 	for _, export := range dm.tx.Exports() {
-		if !export.MayShare {
+		if dm.tx.Datasets.SharedBy(&export) == nil {
 			continue
 		}
-
-		// The directories above an export cannot be renamed, so its path still names them.
-		ino := export.Root
-		for path := export.Path; path != ""; path = path[:strings.LastIndexByte(path, '/')] {
-			if ino == dir.Ino {
-				return path
-			}
-			inode, status := dm.tx.Newest(ino)
-			if status != nfsstatus.OK {
-				break
-			}
-			ino = inode.Parent
+		root, status := dm.tx.Newest(export.Root)
+		if status == nfsstatus.OK && dm.tree.CheckNotBelow(dir.Ino, root) == nfsstatus.ErrInval {
+			return export.Path
 		}
 	}
 	return ""
-}
-
-// withdraw removes the selected exports from the table.
-func (dm *Manager) withdraw(selected func(schema.Export) bool) {
-	dm.tx.PutExports(slices.DeleteFunc(slices.Clone(dm.tx.Exports()), selected))
 }
 
 // placeholder is a directory that exists only for the sake of empty exports with MayShare.
@@ -197,16 +196,8 @@ func (dm *Manager) VacateName(parent schema.Ino, entry schema.DirEntry) bool {
 	return true
 }
 
-// removePlaceholders withdraws the exports of some placeholders, and deletes their directories and
-// datasets in the manner of Destroy.
+// removePlaceholders deletes the directories and the datasets of some placeholders.
 func (dm *Manager) removePlaceholders(doomed []placeholder) {
-	if len(doomed) == 0 {
-		return
-	}
-	dm.withdraw(func(export schema.Export) bool {
-		return slices.ContainsFunc(doomed, func(p placeholder) bool { return p.entry.Ino == export.Root })
-	})
-
 	for _, p := range doomed {
 		if dm.tx.Datasets.Get(p.entry.Ino) != nil {
 			dm.tx.Datasets.Changed[p.entry.Ino] = nil // nil stands for a deletion

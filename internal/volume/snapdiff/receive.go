@@ -323,7 +323,13 @@ func (in *receiver) unlink(change *Change) *cause.Error {
 	if inode.Dataset != in.dataset.Root {
 		return nil
 	}
-	if in.tx.Datasets.PinnedByExport(inode) && !in.datasets.Unpin(inode) {
+	if in.tx.Datasets.PinnedByExport(inode) {
+		// A shared directory cannot stay, because the stream goes on to change what is in it. Nor
+		// can it leave, which would open its files to the clients of the enclosing export.
+		if export := in.datasets.SharingBelow(inode); export != "" && in.transfer.Kind == schema.TransferReceive {
+			return schema.Refuse(cause.Conflict, "the source has moved or removed the directory of the export %s: "+
+				"remove that export on the receiving side too", export)
+		}
 		return nil
 	}
 	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {

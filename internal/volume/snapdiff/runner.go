@@ -126,9 +126,9 @@ func (tr *Runner) checkNestedExports(dest *schema.Dataset, snapshot *schema.Snap
 	}
 
 	// Without its export, the directory would be open to the clients of dest in the snapshot that
-	// undoes the rollback. A mirror has only what its source has sent, and must follow it.
+	// undoes the rollback.
 	for _, export := range tr.tx.Exports() {
-		if dest.Mirror || !exportfs.IsBelow(export.Path, dest.Path) {
+		if !exportfs.IsBelow(export.Path, dest.Path) {
 			continue
 		}
 		shared := tr.tx.Datasets.SharedBy(&export)
@@ -635,6 +635,8 @@ func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 			tr.datasets.DropSnapshot(dest, snapshot)
 		}
 	}
+
+	tr.datasets.Rebind(dest)
 
 	// An export may have been added within the dataset during the transfer.
 	if dest.Problem.Exists() {

@@ -28,9 +28,14 @@ func (tx *Tx) CheckSubtree(handle schema.Handle, inode *schema.Inode) nfsstatus.
 	return tx.Status() // A failed read must not pass for a missing parent.
 }
 
-// Linked returns schema.Handle.Linked for a file that a client has found in an export.
+// maxListingSteps bounds the steps to a parent that a request spends on the handles which it gives
+// out. One listing of a very deep directory could otherwise hold up the volume.
+const maxListingSteps = 1 << 16
+
+// Linked returns schema.Handle.Linked for a file that a client has found in an export. If that
+// takes too long it returns false, which at worst makes the client look the file up once more.
 func (tx *Tx) Linked(export uint32, inode *schema.Inode) bool {
-	return inode.Type != schema.TypeDir && tx.Outside(export, inode)
+	return inode.Type != schema.TypeDir && tx.parentSteps < maxListingSteps && tx.Outside(export, inode)
 }
 
 // Outside reports whether an export checks subtrees, and inode is known not to lie in it.
@@ -48,7 +53,7 @@ func (tx *Tx) otherExport(export uint32, inode *schema.Inode) (other schema.Expo
 	}
 	own, _ := handles.Export(export)
 
-	// A read need not start over because somebody has changed a directory above its file.
+	// A read need not start over because a directory above its file has changed.
 	watched := tx.yielder.files
 	defer func() { tx.yielder.files = watched }()
 
@@ -78,6 +83,7 @@ func (tx *Tx) otherExport(export uint32, inode *schema.Inode) (other schema.Expo
 			break // The file has outlived the directory in which it last got a name.
 		}
 		ino = dir.Parent.Real()
+		tx.parentSteps++
 	}
 	return other, false
 }

@@ -41,6 +41,8 @@ type Tx struct {
 	Err     error       // see Fail
 	// Audit holds the records for the audit log. Commit stores them.
 	Audit []schema.AuditRecord
+	// parentSteps counts the work of subtree checks.
+	parentSteps int
 
 	// The following fields are used only for a log entry. They hold its inputs, and the changes so
 	// far, which shadow the published state. Of these, a read-only Tx has only State.Losses and
@@ -211,6 +213,7 @@ func (tx *Tx) dropChanges() {
 
 	tx.Batch.Reset()
 	tx.XattrWork = 0
+	tx.parentSteps = 0
 	tx.Jobs.Working = nil
 	tx.Audit = tx.Audit[:0]
 }

@@ -120,12 +120,43 @@ func exportSubdirectory(t *testing.T, version string) {
 	site.MustRead(web, "restored", []byte("second"))
 	run(cli.ExitOK, "volume", "check", "main")
 
-	clitest.Mentions(t, run(cli.ExitOK, "export", "remove", "main", "/home/web", "--delete-data", "--yes=/home/web"),
-		"snapshots and backups of /home still have the files")
-	_, err = walk(site, home, "web")
-	wantStatus(t, "the deleted directory", err, nfsstatus.ErrNoEnt)
-	site.MustRead(site.Mount(version, "/home/.snapshot/monday/web"), "index", []byte("first"))
-	run(cli.ExitOK, "volume", "check", "main")
+	clitest.Mentions(t, run(cli.ExitFailed, "export", "remove", "main", "/home/web", "--delete-data", "--yes=/home/web"),
+		"nothing was deleted", "delete them on a client")
+
+	run(cli.ExitOK, "export", "set", "main", "/home/web", "--client", everyone+",no_snapdir")
+	_, err = walk(site, home, ".snapshot/monday/web")
+	wantStatus(t, "a snapshot that the inner export hides", err, nfsstatus.ErrAccess)
+
+	// A copy of the outer export has only one client list.
+	run(cli.ExitOK, "export", "set", "main", "/home/web", "--client", "10.9.9.9")
+	clitest.Mentions(t, run(cli.ExitFailed, "snapshot", "clone", "main", "/home", "monday", "/clone"),
+		"/home/web", "--client")
+	clitest.Mentions(t, run(cli.ExitOK, "backup", "restore", "main", "--path", "/home/web", "--to", "/home/copy"),
+		"settings of /home/web do not apply in /home")
+}
+
+func TestSubdirectoryLeavesOuterExport(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "a").InitAndJoin()
+		run := site.On("a")
+		run(cli.ExitOK, "volume", "create", "main", "--address", "10.0.0.100/24", "--copies", "1",
+			"--export", "/home", "--client", everyone)
+		run(cli.ExitOK, "export", "set", "main", "/home", "--quota", "1GiB")
+		home := site.Mount("3", "/home")
+		for _, name := range []string{"web", "old"} {
+			_, err := home.Mkdir(site.Context(), home.Root(), name, 0o777)
+			site.Must(err)
+			run(cli.ExitOK, "export", "add", "main", "/home/"+name, "--client", everyone)
+		}
+
+		run(cli.ExitOK, "export", "remove", "main", "/home/old", "--delete-data", "--yes=/home/old")
+		_, err := walk(site, home, "old")
+		wantStatus(t, "the deleted directory", err, nfsstatus.ErrNoEnt)
+
+		clitest.Mentions(t, run(cli.ExitOK, "snapshot", "create", "main", "/home/web"),
+			"settings of /home do not apply in /home/web: the quota")
+		run(cli.ExitOK, "volume", "check", "main")
+	})
 }
 
 // TestRestoreWithSubdirectoryExport restores into a volume that has all its exports already, as
@@ -147,7 +178,6 @@ func TestRestoreWithSubdirectoryExport(t *testing.T) {
 		}
 
 		site.Addr = "10.0.0.101:2049"
-		site.Await("a", "", "export", "set", "new", "/home/web", "--audit", "changes")
 		site.MustRead(site.Mount("3", "/home/web"), "index", []byte("second"))
 		run(cli.ExitOK, "volume", "check", "new")
 	})
