@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/cli/forming"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -146,6 +147,7 @@ func (m *machine) prepareForm(
 	}
 
 	opts = join.Options{Data: m.o.dataDir(), Release: m.o.release, Timing: flags.timing}
+	opts.TimeZone = calendar.MachineZone()
 	return run, opts, opts.Timing.Validate()
 }
 

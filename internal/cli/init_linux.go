@@ -19,6 +19,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -57,6 +58,9 @@ func newInit(host *machine) *cobra.Command {
 		Long: `Create a cluster with its own certificate authority, and make this machine its first node. One node
 is enough to start with. Volumes get copies on other nodes as they join.
 
+Snapshots and backups are scheduled in this machine's time zone, or in the one that $TZ names. The key
+time_zone of the cluster file changes it later.
+
 If holdfast.service is installed, the command starts it and waits for the node to respond.
 
 Exit code: 0 if the cluster exists and the node, if started, responds; 2 if the command line is
@@ -70,6 +74,7 @@ wrong; 1 otherwise.`,
 			opts.Peer = host.peer(flags.peer)
 			opts.Zone = flags.zone
 			opts.Release = host.o.release
+			opts.TimeZone = calendar.MachineZone()
 			if err := opts.Timing.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -87,6 +92,9 @@ wrong; 1 otherwise.`,
 
 			host.o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s",
 				id.ClusterName, id.Name, id.PeerAddress)
+			if opts.TimeZone != "" {
+				host.o.sayf("its schedules follow this machine's time zone, %s", opts.TimeZone)
+			}
 			next := []string{
 				"add other machines:  holdfast node add" + host.dataFlag() +
 					"   (prints the command to run there; three nodes, or two and a witness, " +

@@ -306,6 +306,7 @@ func (c *change) init(request *Init) error {
 	c.state.CA = request.CA
 	c.state.SealedKey = request.SealedKey
 	c.state.Timing = request.Timing
+	c.state.TimeZone = request.TimeZone
 	c.state.Version = request.Node.MaxVersion
 	c.state.Created = c.cmd.Time
 

@@ -102,6 +102,8 @@ type Init struct {
 	SealedKey []byte        `json:"sealed_key"`
 	Timing    config.Timing `json:"timing"`
 	Node      Node          `json:"node"` // its number is 1
+	// TimeZone becomes State.TimeZone.
+	TimeZone string `json:"time_zone,omitzero"`
 	// SealedBy is the key that verifies the seals of all later commands (Sealer.Public). If it is
 	// empty, commands need no seal.
 	SealedBy []byte `json:"sealed_by,omitempty"`

@@ -36,6 +36,8 @@ type Settings struct {
 
 	Spec config.VolumeSpec `json:"spec,omitzero"`
 	Keys Keys              `json:"keys,omitzero"`
+	// TimeZone is State.TimeZone.
+	TimeZone string `json:"time_zone,omitzero"`
 	// Referrals holds where the exports that refer their clients elsewhere lead, by path.
 	Referrals map[string]exportfs.Referral `json:"referrals,omitzero"`
 	// Certificates lists the records of NFS clients' certificates, and Revoked the revocations that
@@ -52,8 +54,9 @@ func SettingsOf(s *State, volume *Volume) *Settings {
 		Created:  volume.Created,
 		Revision: volume.Revision,
 
-		Spec: volume.Spec,
-		Keys: volume.Keys,
+		Spec:     volume.Spec,
+		Keys:     volume.Keys,
+		TimeZone: s.TimeZone,
 	}
 
 	for i := range volume.Spec.Exports {

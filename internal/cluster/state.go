@@ -35,6 +35,8 @@ type State struct {
 	Timing    config.Timing `json:"timing"`
 	// Tick replaces the tick of Timing, which never changes, unless it is 0; see TimingInForce.
 	Tick config.Duration `json:"tick,omitempty"`
+	// TimeZone names the time zone of all schedules. It is empty if it has never been set.
+	TimeZone string `json:"time_zone,omitzero"`
 
 	Nodes   []Node   `json:"nodes"`
 	Tokens  []Token  `json:"tokens,omitempty"`
@@ -431,7 +433,7 @@ func (g *Group) DataMembers() []uint64 {
 
 // Spec returns the part of the state that administrators declare.
 func (s *State) Spec() *config.Spec {
-	spec := &config.Spec{Cluster: s.Name, Tick: s.Tick}
+	spec := &config.Spec{Cluster: s.Name, Tick: s.Tick, TimeZone: s.TimeZone}
 	for i := range s.Nodes {
 		if node := &s.Nodes[i]; node.Zone != "" || node.SecondPeer != "" || !node.Fence.IsZero() {
 			spec.Nodes = append(spec.Nodes, config.NodeSpec{

@@ -308,6 +308,7 @@ func (c *change) applySpec(request *ApplySpec) error {
 	}
 
 	c.applyTick(request.Spec.Tick)
+	c.applyTimeZone(request.Spec.TimeZone)
 	c.applyChannels(request.Spec.Notify)
 	return c.applyGroups(request)
 }
@@ -327,6 +328,18 @@ func (c *change) applyTick(tick config.Duration) {
 	if needed > c.state.BaseLease() {
 		c.resizeGroupLease(needed)
 	}
+}
+
+// applyTimeZone changes the time zone, unless the new one is empty. Locked schedules allow that,
+// because the ends of all locks are instants, and no zone lets a date pass without its snapshot.
+func (c *change) applyTimeZone(zone string) {
+	if zone == "" || zone == c.state.TimeZone {
+		return
+	}
+	c.state.TimeZone = zone
+	c.state.Revision++
+	c.event(event.Config, noNode, noVolume, "schedules now follow the time zone %s", zone)
+	attachEdit(c, "time_zone")
 }
 
 // applyVolume creates or updates a volume for applySpec, which checks for collisions afterward.

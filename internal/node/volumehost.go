@@ -55,6 +55,11 @@ func (h volumeHost) AgreedTime(ctx context.Context) (time.Time, error) {
 	return h.node.commands.AgreedTime(ctx)
 }
 
+// MajorityTime implements volumeserver.Host.
+func (h volumeHost) MajorityTime(ctx context.Context) (_ time.Time, outvoted bool) {
+	return h.node.peers.MajorityTime(ctx, h.node.state().Nodes, h.node.platform.Now)
+}
+
 // Run implements volumeserver.Host.
 func (h volumeHost) Run(f func(ctx context.Context)) {
 	h.node.work.Go(func() { f(h.node.ctx) })

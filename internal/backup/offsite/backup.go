@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/abridge"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
@@ -99,29 +100,17 @@ func (h *Host) locate(
 	return place, key, err
 }
 
-// untilDue returns the time until the next backup is due, given the time of the newest one.
-func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
-
-	// Backups are due at multiples of the interval, shifted by the offset.
-	interval := spec.Interval()
-	lastDue := now.Add(-spec.Offset()).Truncate(interval).Add(spec.Offset())
-
-	// A backup from the far future means that a clock was wrong, and must not hold up the next
-	// ones.
-	if newest.Before(lastDue) || newest.After(now.Add(interval)) {
-		return 0
-	}
-	return lastDue.Add(interval).Sub(now)
 }
 
 // isDue reports whether it is time for a backup, given the time of the previous one.
 func (b *backupJob) isDue(previous time.Time) bool {
-	return untilDue(&b.spec, previous, time.Now()) == 0
+	return untilDue(&b.spec, previous, b.now(), b.zone()) == 0
 }
 
 // step is the body of the job's loop; see job.start.
 func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
-	pause := untilDue(&b.spec, b.state(noAgeLimit).Newest, time.Now())
+	b.checkClock(ctx)
+	pause := untilDue(&b.spec, b.state(noAgeLimit).Newest, b.now(), b.zone())
 	upToDate := b.isSettled && b.unrecordedFinding.Load() == nil
 	if upToDate && pause > 0 {
 		return pause, b.damage
@@ -479,9 +468,9 @@ func (b *backupJob) keepOnly(ctx context.Context, id string) error {
 }
 
 // newBackup returns a backup that is named after the current second, once that name is free.
-func newBackup(ctx context.Context, session *repository.Session) repository.Backup {
+func newBackup(ctx context.Context, session *repository.Session, clock func() time.Time) repository.Backup {
 	for {
-		now := time.Now().UTC()
+		now := clock().UTC()
 		name := timeText(now)
 		taken := slices.ContainsFunc(session.Backups(), func(b repository.Backup) bool { return b.Name == name })
 		if !taken || ctx.Err() != nil {
@@ -489,7 +478,7 @@ func newBackup(ctx context.Context, session *repository.Session) repository.Back
 		}
 
 		nextSecond := now.Truncate(time.Second).Add(time.Second)
-		wait.Pause(ctx, time.Until(nextSecond))
+		wait.Pause(ctx, nextSecond.Sub(now))
 	}
 }
 
@@ -521,7 +510,8 @@ func (b *backupJob) saveNew(
 		return next, err
 	}
 
-	next = newBackup(ctx, session)
+	b.checkClock(ctx)
+	next = newBackup(ctx, session, b.now)
 	next.ID += b.idSuffix()
 	own, err := b.snapshots()
 	if err != nil {
@@ -671,6 +661,8 @@ func (b *backupJob) save(
 		return next, err
 	}
 
+	source.Position = b.positionOf(paths, next.ID)
+
 	var sent *tally
 	begin := time.Now()
 	err = b.withRemaining(paths, next.ID, func(paths []string) error {
@@ -697,6 +689,22 @@ func (b *backupJob) save(
 	b.log.Info("backup complete", "name", next.Name, "changes", sent.counts(),
 		"added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
 	return b.noteNewest(session), nil
+}
+
+// positionOf returns the place in the volume's log of the snapshots with an ID, which one entry has
+// taken of all paths. It returns the zero value if that cannot be recorded.
+func (b *backupJob) positionOf(paths []string, id string) repository.LogPosition {
+	if b.Volume.Version() < clusterversion.OrderedBackups {
+		return repository.LogPosition{}
+	}
+
+	for _, path := range paths {
+		all, _ := b.Volume.Snapshots(path) // the export may have been removed
+		if snapshot := findSnapshot(all, id); snapshot != nil {
+			return repository.LogPosition{Volume: b.ID, Index: snapshot.Index}
+		}
+	}
+	return repository.LogPosition{}
 }
 
 // sources returns what Session.Save needs to read the snapshot with the given id of each path. base
@@ -746,7 +754,7 @@ func (b *backupJob) sources(
 // expire with the next backup.
 func (b *backupJob) retained(ctx context.Context, all []repository.Backup) func(repository.Backup) bool {
 	keepAll := func(repository.Backup) bool { return true }
-	keep := retain(all, b.spec.Retention())
+	keep := retain(all, b.spec.Retention(), b.zone())
 	if len(keep) == len(all) {
 		return keepAll
 	}
@@ -765,30 +773,6 @@ func (b *backupJob) retained(ctx context.Context, all []repository.Backup) func(
 		return keepAll
 	}
 	return func(backup repository.Backup) bool { return keep[backup.ID] }
-}
-
-// retain returns the IDs of the backups to keep. It counts backups rather than measuring their age,
-// so that neither a wrong clock nor a long outage makes them expire.
-func retain(all []repository.Backup, retention config.Retention) map[string]bool {
-	keep := map[string]bool{}
-
-	// keepNewest keeps the newest backup in each of the last count periods that have one.
-	keepNewest := func(count uint16, periodOf func(repository.Backup) string) {
-		seen := map[string]bool{}
-		for _, backup := range slices.Backward(all) {
-			period := periodOf(backup)
-			if !seen[period] && len(seen) < int(count) {
-				seen[period] = true
-				keep[backup.ID] = true
-			}
-		}
-	}
-
-	keepNewest(retention.Last, func(b repository.Backup) string { return b.ID })
-	keepNewest(retention.Daily, func(b repository.Backup) string { return b.Time.UTC().Format(time.DateOnly) })
-	keepNewest(retention.Weekly, func(b repository.Backup) string { return fmt.Sprint(b.Time.UTC().ISOWeek()) })
-	keepNewest(retention.Monthly, func(b repository.Backup) string { return b.Time.UTC().Format("2006-01") })
-	return keep
 }
 
 // findBackup returns a job. The name may be empty if there is only one.

@@ -10,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/backup/repository"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -67,7 +68,7 @@ func (h *Host) Check(ctx context.Context, state *cluster.State, request *api.Rep
 		return err
 	}
 
-	trial := trial{Host: h, request: request, place: place, key: key}
+	trial := trial{Host: h, request: request, place: place, key: key, zone: calendar.Zone(state.TimeZone)}
 	// A volume that is yet to be created owns no repository.
 	if vol := state.Volume(request.Volume); vol != nil {
 		trial.owner = ownerOf(VolumeID(state, vol), state.Name, request.Volume, request.Job.Name)
@@ -91,6 +92,7 @@ type trial struct {
 	place   bucket.Bucket
 	key     []byte
 	owner   repository.Owner
+	zone    *time.Location
 }
 
 func (t *trial) probe() string { return repository.ProbeName(t.request.Probe) }
@@ -112,7 +114,7 @@ func (t *trial) begin(ctx context.Context) (err error) {
 			}
 		}()
 	}
-	if err := checkContents(opening, t.place, t.key, t.owner, t.request); err != nil {
+	if err := checkContents(opening, t.place, t.key, t.owner, t.request, t.zone); err != nil {
 		return adviseCredentials(err, where)
 	}
 
@@ -140,7 +142,7 @@ func (t *trial) follow(ctx context.Context) error {
 		return err
 	}
 
-	if err := checkContents(ctx, t.place, t.key, t.owner, t.request); err != nil {
+	if err := checkContents(ctx, t.place, t.key, t.owner, t.request, t.zone); err != nil {
 		return err
 	}
 	return t.rehearse(ctx)
@@ -156,7 +158,7 @@ func (t *trial) finish(ctx context.Context) error {
 	if err != nil || !t.request.TakeOver {
 		return err
 	}
-	return checkContents(ctx, t.place, t.key, t.owner, t.request)
+	return checkContents(ctx, t.place, t.key, t.owner, t.request, t.zone)
 }
 
 // rehearse makes a small backup with the job's settings.
@@ -189,6 +191,7 @@ func adviseCredentials(err error, where *config.Repository) error {
 // one. In the last request of a take-over, it gives the repository to owner.
 func checkContents(
 	ctx context.Context, place bucket.Bucket, key []byte, owner repository.Owner, request *api.RepositoryCheck,
+	zone *time.Location,
 ) error {
 	repo, err := repository.Open(ctx, place, key)
 	if errors.Is(err, repository.ErrNone) && !request.TakeOver {
@@ -212,13 +215,15 @@ func checkContents(
 	}
 
 	if request.First && !request.Confirm {
-		return checkExpiry(ctx, repo, request)
+		return checkExpiry(ctx, repo, request, zone)
 	}
 	return nil
 }
 
 // checkExpiry returns an error if a job would not keep all backups that its repository already has.
-func checkExpiry(ctx context.Context, repo *repository.Repository, request *api.RepositoryCheck) error {
+func checkExpiry(
+	ctx context.Context, repo *repository.Repository, request *api.RepositoryCheck, zone *time.Location,
+) error {
 	all, err := repo.Backups(ctx)
 	existing := len(all)
 	if request.TakeOver {
@@ -227,11 +232,11 @@ func checkExpiry(ctx context.Context, repo *repository.Repository, request *api.
 	}
 
 	keep := request.Job.Retention()
-	expiring := len(all) - len(retain(all, keep))
+	expiring := len(all) - len(retain(all, keep, zone))
 	if expiring > 0 {
 		return fmt.Errorf("the next backup would delete %d of the %d in %s, "+
-			"because the job keeps last=%d,daily=%d,weekly=%d,monthly=%d: raise --keep, or confirm with --yes",
-			expiring, existing, request.Job.Repository.Location, keep.Last, keep.Daily, keep.Weekly, keep.Monthly)
+			"because the job keeps %v: raise --keep, or confirm with --yes",
+			expiring, existing, request.Job.Repository.Location, keep)
 	}
 	return err
 }

@@ -59,7 +59,7 @@ func (h *Host) BackUp(
 		return result, err
 	}
 
-	next := newBackup(ctx, session)
+	next := newBackup(ctx, session, time.Now)
 	next.AsIs = replica.Exec == nil
 	if next.AsIs {
 		next.Time = replica.Until.UTC()

@@ -111,14 +111,16 @@ func (r *runner) Lead(ctx context.Context) {
 	}
 
 	jobs := New(ctx, Config{
-		Host:        r.host,
-		Volume:      r.volume,
-		Spec:        r.replica.Spec,
-		ConfirmSpec: r.replica.ConfirmSpec,
-		ID:          VolumeID(state, vol),
-		Cluster:     state.Name,
-		Log:         r.replica.Log,
-		Headroom:    r.replica.Space.Headroom,
+		Host:         r.host,
+		Volume:       r.volume,
+		Spec:         r.replica.Spec,
+		ConfirmSpec:  r.replica.ConfirmSpec,
+		TimeZone:     r.replica.TimeZone,
+		MajorityTime: r.replica.Cluster.MajorityTime,
+		ID:           VolumeID(state, vol),
+		Cluster:      state.Name,
+		Log:          r.replica.Log,
+		Headroom:     r.replica.Space.Headroom,
 		Admit: func(dir string, bytes int) error {
 			return r.replica.Space.Guard().AdmitIn(dir, bytes)
 		},

@@ -31,7 +31,10 @@ type history struct {
 
 	current   *api.FileEntry
 	currentID versionID
+	// sightings starts with the newest. The next one is inserted at position next or later, so that
+	// the snapshots, and the backups of each job, keep their own order.
 	sightings []sighting
+	next      int
 	// contentIDs has the ID by content for each ID by ctime that the volume has.
 	contentIDs map[versionID]versionID
 	warnings   []string
@@ -43,9 +46,24 @@ type versionID [sha256.Size]byte
 type sighting struct {
 	api.FileVersion
 	id versionID
-	// latest is the latest time at which the snapshot or backup can have been taken: its own time,
-	// or that of a later one of its kind if a clock was wrong.
+	moment
+}
+
+// moment says when a snapshot or a backup was taken.
+type moment struct {
+	// index is its position in the volume's log, or 0 for a backup that does not record it.
+	index uint64
+	// latest is the latest time at which it can have been taken: its own time, or that of a later
+	// one of its kind if a clock was wrong.
 	latest time.Time
+}
+
+// after reports whether m is later than other. Clocks decide only where the log cannot.
+func (m moment) after(other moment) bool {
+	if m.index != 0 && other.index != 0 {
+		return m.index > other.index
+	}
+	return m.latest.After(other.latest)
 }
 
 // earlier returns the earlier of two times.
@@ -78,7 +96,7 @@ func (h *history) learn(view *browse.View, file *browse.File) {
 }
 
 // add records a sighting. Those of the snapshots, and of each job, must be added newest first.
-func (h *history) add(source api.FileSource, taken, latest time.Time, attr *snapdiff.FileAttr) {
+func (h *history) add(source api.FileSource, taken time.Time, when moment, attr *snapdiff.FileAttr) {
 	id := ctimeID(attr)
 	if attr.Type == schema.TypeDir {
 		// A directory's attributes do not show what has changed below it.
@@ -87,8 +105,12 @@ func (h *history) add(source api.FileSource, taken, latest time.Time, attr *snap
 		id = byContent
 	}
 
+	for h.next < len(h.sightings) && !when.after(h.sightings[h.next].moment) {
+		h.next++
+	}
+
 	entry := describeFile(h.at.path, attr)
-	h.sightings = append(h.sightings, sighting{id: id, latest: latest, FileVersion: api.FileVersion{
+	h.sightings = slices.Insert(h.sightings, h.next, sighting{id: id, moment: when, FileVersion: api.FileVersion{
 		FileSource: source,
 		Time:       taken.UTC(),
 		Kind:       entry.Kind,
@@ -98,16 +120,8 @@ func (h *history) add(source api.FileSource, taken, latest time.Time, attr *snap
 	}})
 }
 
-// sort puts the newest sighting first. The times only interleave the snapshots and the jobs, each
-// of which keeps its own order.
-func (h *history) sort() {
-	slices.SortStableFunc(h.sightings, func(a, b sighting) int { return b.latest.Compare(a.latest) })
-}
-
 // versions returns the newest sighting of each version, newest first.
 func (h *history) versions() []api.FileVersion {
-	h.sort()
-
 	versions := []api.FileVersion{}
 	listed := map[versionID]bool{}
 	for _, seen := range h.sightings {
@@ -121,7 +135,6 @@ func (h *history) versions() []api.FileVersion {
 
 // newestOther returns the newest version that differs from the current file, or nil.
 func (h *history) newestOther() *sighting {
-	h.sort()
 	return lists.Find(h.sightings, func(seen *sighting) bool { return !seen.Same })
 }
 
@@ -141,7 +154,7 @@ func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history,
 		for _, file := range files {
 			latest[file.In.Index] = time.Unix(0, file.In.Time)
 		}
-		bound := time.Now()
+		bound := js.now()
 		for _, index := range slices.Backward(slices.Sorted(maps.Keys(latest))) {
 			bound = earlier(bound, latest[index])
 			latest[index] = bound
@@ -150,7 +163,8 @@ func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history,
 		for _, file := range files {
 			found.learn(view, file)
 			source := api.FileSource{Snapshot: file.In.Name}
-			found.add(source, time.Unix(0, file.In.Time), latest[file.In.Index], &file.Attr)
+			when := moment{index: file.In.Index, latest: latest[file.In.Index]}
+			found.add(source, time.Unix(0, file.In.Time), when, &file.Attr)
 		}
 		return nil
 	})
@@ -159,7 +173,7 @@ func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history,
 
 // searchBackups adds the backups of a job to a history, from the newest on and for as long as they
 // are wanted. A failure becomes a warning, because the versions that were found are still of use.
-func (js fileJobs) searchBackups(ctx context.Context, past *history, job string, wanted func(taken time.Time) bool) {
+func (js fileJobs) searchBackups(ctx context.Context, past *history, job string, wanted func(moment) bool) {
 	ctx, cancel := context.WithTimeoutCause(ctx, searchTimeout,
 		fmt.Errorf("the search has taken more than %v", searchTimeout))
 	defer cancel()
@@ -167,17 +181,27 @@ func (js fileJobs) searchBackups(ctx context.Context, past *history, job string,
 	err := js.readJob(ctx, job, func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
 		backups, failure := repo.Backups(ctx)
 		slices.Reverse(backups)
-		bound := time.Now()
+		past.next = 0
+		bound := js.now()
 		repo.ReadEach(ctx, backups, func(reader *repository.Reader, err error) (more bool) {
 			latest := earlier(bound, reader.Time)
 			if !reader.AsIs { // a backup of an out-of-date copy can be older than the one before it
 				bound = latest
 			}
-			if !wanted(bound) {
+			when := moment{latest: latest}
+			if reader.Source != nil && reader.Source.Position.Volume == js.ID {
+				when.index = reader.Source.Position.Index
+			}
+			if !wanted(moment{index: when.index, latest: bound}) {
 				return false
 			}
+
+			// For the same reason, such a backup does not decide where the next ones go.
+			if reader.AsIs {
+				defer func(next int) { past.next = next }(past.next)
+			}
 			if err == nil {
-				err = past.addBackup(ctx, job, reader, latest)
+				err = past.addBackup(ctx, job, reader, when)
 			}
 			if err == nil {
 				return true
@@ -197,13 +221,13 @@ func (js fileJobs) searchBackups(ctx context.Context, past *history, job string,
 	}
 }
 
-func (h *history) addBackup(ctx context.Context, job string, reader *repository.Reader, latest time.Time) error {
+func (h *history) addBackup(ctx context.Context, job string, reader *repository.Reader, when moment) error {
 	trail, err := reader.Trail(ctx, h.at.dataset, h.at.names)
 	if err != nil {
 		return err
 	}
 	if attr := h.at.end(trail); attr != nil {
-		h.add(api.FileSource{Job: job, Backup: reader.Name}, reader.Time, latest, attr)
+		h.add(api.FileSource{Job: job, Backup: reader.Name}, reader.Time, when, attr)
 	}
 	return context.Cause(ctx)
 }
@@ -221,7 +245,7 @@ func (js fileJobs) FileVersions(ctx context.Context, options api.FileVersionOpti
 
 	if options.Backups {
 		for _, job := range js.Spec().Backups {
-			js.searchBackups(ctx, past, job.Name, func(time.Time) bool { return true })
+			js.searchBackups(ctx, past, job.Name, func(moment) bool { return true })
 		}
 	}
 	return api.FileVersions{
@@ -247,9 +271,9 @@ func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob stri
 		past.sightings = nil
 	}
 
-	mayBeNewer := func(taken time.Time) bool {
+	mayBeNewer := func(taken moment) bool {
 		best := past.newestOther()
-		return best == nil || taken.After(best.latest)
+		return best == nil || taken.after(best.moment)
 	}
 	for _, job := range js.Spec().Backups {
 		if onlyJob == "" || job.Name == onlyJob {

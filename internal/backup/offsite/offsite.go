@@ -118,6 +118,10 @@ type Config struct {
 	Spec func() *config.VolumeSpec
 	// ConfirmSpec is feature.Server.ConfirmSpec.
 	ConfirmSpec func(ctx context.Context) error
+	// TimeZone, if not nil, is feature.Replica.TimeZone.
+	TimeZone func() *time.Location
+	// MajorityTime, if not nil, is feature.Cluster.MajorityTime.
+	MajorityTime func(ctx context.Context) (_ time.Time, outvoted bool)
 	// ID identifies the volume among all that have ever existed. Cluster is its cluster's name.
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
@@ -143,6 +147,8 @@ type Jobs struct {
 	keyMu wait.Mutex
 	// yields counts the times that the backup jobs' snapshots were given up for their space.
 	yields atomic.Uint64
+	// clockCorrection is the time.Duration that Jobs.now adds to this node's clock.
+	clockCorrection atomic.Int64
 
 	mu           sync.Mutex
 	backups      map[string]*backupJob // by name
@@ -603,7 +609,7 @@ func (j *job) state(limit time.Duration) api.JobState {
 
 	state := api.JobState{
 		Newest:    j.newestTime,
-		Age:       max(0, time.Since(j.newestTime)),
+		Age:       max(0, j.now().Sub(j.newestTime)),
 		MaxAge:    limit,
 		Progress:  j.progress,
 		Remaining: j.remaining.Seconds(),

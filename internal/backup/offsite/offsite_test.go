@@ -23,6 +23,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
@@ -55,6 +56,10 @@ type testVolume struct {
 	unreadable string
 	// contended puts another entry before each, as a client that writes would.
 	contended bool
+	// zone is that of the schedules, and clockLag is how far the next leader's clock is behind those
+	// of the other nodes.
+	zone     string
+	clockLag time.Duration
 }
 
 func check(t testing.TB, err error) {
@@ -239,15 +244,18 @@ func (v *testVolume) contents(path string) map[string]int {
 func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 	ctx, cancel := context.WithCancel(v.t.Context())
 	spec := v.spec.Clone()
+	lag := v.clockLag
 	jobs = New(ctx, Config{
-		ConfirmSpec: func(context.Context) error { return nil },
-		Host:        NewHost(""),
-		Volume:      v,
-		Spec:        func() *config.VolumeSpec { return &spec },
-		ID:          "id",
-		Note:        func(context.Context, string) {},
-		Warn:        func(string) {},
-		Log:         slog.New(slog.DiscardHandler),
+		ConfirmSpec:  func(context.Context) error { return nil },
+		Host:         NewHost(""),
+		Volume:       v,
+		Spec:         func() *config.VolumeSpec { return &spec },
+		TimeZone:     func() *time.Location { return calendar.Zone(v.zone) },
+		MajorityTime: func(context.Context) (time.Time, bool) { return time.Now().Add(lag), lag != 0 },
+		ID:           "id",
+		Note:         func(context.Context, string) {},
+		Warn:         func(string) {},
+		Log:          slog.New(slog.DiscardHandler),
 	})
 
 	var running sync.WaitGroup
@@ -1046,7 +1054,7 @@ func TestUntilDue(t *testing.T) {
 		{config.Backup{}, -time.Minute, 12 * time.Hour}, // the former leader's clock was ahead
 		{config.Backup{}, -1000 * time.Hour, 0},
 	} {
-		if got := untilDue(&c.spec, now.Add(-c.age), now); got != c.want {
+		if got := untilDue(&c.spec, now.Add(-c.age), now, time.UTC); got != c.want {
 			t.Errorf("%+v at the age %v: %v, want %v", c.spec, c.age, got, c.want)
 		}
 	}

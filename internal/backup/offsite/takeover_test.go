@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/backup/bucket"
@@ -38,7 +39,7 @@ func TestAgentInBackup(t *testing.T) {
 	must(err)
 	session, err := repo.Claim(ctx)
 	must(err)
-	_, err = session.Save(ctx, newBackup(ctx, session), source, nil)
+	_, err = session.Save(ctx, newBackup(ctx, session, time.Now), source, nil)
 	must(err)
 
 	host := new(Host)

@@ -406,6 +406,16 @@ type Source struct {
 	Identity volume.Identity `json:"identity"`
 	// Settings is the volume's configuration, if it is known.
 	Settings json.RawMessage `json:"settings,omitempty"`
+	// Position is set in the backups of jobs, from clusterversion.OrderedBackups on.
+	Position LogPosition `json:"position,omitzero"`
+}
+
+// LogPosition is the place of a backup's snapshots in the log of their volume. Unlike the backup's
+// time, it does not depend on a clock.
+type LogPosition struct {
+	// Volume identifies the volume among all that have ever existed.
+	Volume string `json:"volume,omitzero"`
+	Index  uint64 `json:"index,omitzero"`
 }
 
 // catalog is the root of a repository.

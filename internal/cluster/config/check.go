@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -68,7 +69,8 @@ var checks = map[string]func(text string) error{
 		_, err := time.Parse(timeOfDayLayout, s)
 		return err == nil
 	}),
-	"word": expect("a name without spaces", isWord),
+	"timezone": calendar.CheckZone,
+	"word":     expect("a name without spaces", isWord),
 }
 
 // expect returns a check whose error says what a valid value is.

@@ -66,12 +66,14 @@ func (c Change) String() string {
 // Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
 // so their order in a file does not matter. The result lists changes to the cluster name, the
 // nodes, the volumes, the failover groups and the channels, in that order and sorted by name. Nodes
-// that are absent from next are unchanged, as are the cluster name and the tick if next omits them.
+// that are absent from next are unchanged, as are the cluster name, the tick and the time zone if
+// next omits them.
 func Diff(old, next *Spec) []Change {
 	before := *old
 	after := *next
 	after.Cluster = cmp.Or(after.Cluster, before.Cluster)
 	after.Tick = cmp.Or(after.Tick, before.Tick)
+	after.TimeZone = cmp.Or(after.TimeZone, before.TimeZone)
 
 	// A specification neither adds nor removes nodes, so both sides get the nodes that next lists.
 	before.Nodes = nil

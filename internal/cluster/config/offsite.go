@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/base/lists"
 )
 
@@ -24,12 +25,14 @@ type Backup struct {
 	Exports []string `json:"exports,omitempty" flag:"export paths"`
 	// Every is the interval between backups. A missed backup is made as soon as possible.
 	Every Duration `json:"every,omitzero" default:"24h" min:"1m" max:"8760h" flag:"every"`
-	// At is the time of day in UTC from which the intervals count.
+	// DayOfMonth makes the job run once a month, on this day or on the last day of a shorter month.
+	DayOfMonth uint16 `json:"day_of_month,omitempty" min:"1" max:"31" zero:"that the interval applies" since:"19" flag:"day-of-month day"`
+	// At is the time of day from which the intervals count, in the cluster's time zone.
 	At string `json:"at,omitempty" default:"00:00" check:"time" flag:"at HH:MM"`
 	// MaxAge is the age of the newest backup that raises an alert.
 	MaxAge Duration `json:"max_age,omitzero" zero:"the default: twice the interval" flag:"max-age"`
-	// Keep is how many backups to keep: the last ones, and the newest of so many days, weeks and
-	// months that have one.
+	// Keep is how many backups to keep: the last ones, and the newest of so many quarters of an
+	// hour (frequent), hours, days, weeks and months that have one.
 	Keep Retention `json:"keep,omitzero" default:"last=3,daily=7,weekly=4" flow:"true" flag:"keep rules"`
 	// Lock is how long after each backup S3 Object Lock protects all backups that the job keeps.
 	// The bucket must have a default retention.
@@ -60,13 +63,15 @@ type Repository struct {
 	AsOf string `json:"as_of,omitempty" flag:"as-of time"`
 }
 
-// Retention keeps the Last newest backups, and the newest one of each of so many days, weeks and
-// months that have a backup.
+// Retention keeps the Last newest backups, and the newest one of each of so many quarters of an
+// hour, hours, days, weeks and months that have a backup.
 type Retention struct {
-	Last    uint16 `json:"last,omitempty"`
-	Daily   uint16 `json:"daily,omitempty"`
-	Weekly  uint16 `json:"weekly,omitempty"`
-	Monthly uint16 `json:"monthly,omitempty"`
+	Last     uint16 `json:"last,omitempty"`
+	Frequent uint16 `json:"frequent,omitempty" since:"19"`
+	Hourly   uint16 `json:"hourly,omitempty" since:"19"`
+	Daily    uint16 `json:"daily,omitempty"`
+	Weekly   uint16 `json:"weekly,omitempty"`
+	Monthly  uint16 `json:"monthly,omitempty"`
 }
 
 // Mirror pairs an export with one in another cluster. Both clusters have such an entry. The side
@@ -100,6 +105,11 @@ const timeOfDayLayout = "15:04"
 // String returns the rules as a flag takes them.
 func (r Retention) String() string { return pairsText(r) }
 
+// Keeps returns the numbers other than Last, in the order of SnapshotPeriods.
+func (r Retention) Keeps() [len(SnapshotPeriods)]uint16 {
+	return [...]uint16{r.Frequent, r.Hourly, r.Daily, r.Weekly, r.Monthly}
+}
+
 // UnmarshalJSON sets omitted fields to zero, rather than leaving those of the default.
 func (r *Retention) UnmarshalJSON(text []byte) error {
 	type plain Retention // lacks this method, which would otherwise call itself
@@ -118,9 +128,20 @@ func (m *Mirror) UnmarshalJSON(text []byte) error {
 	return unmarshal(text, (*plain)(m))
 }
 
-// Interval returns Every, or its default.
+// Interval returns Every or its default, or the length of a long month for a monthly job.
 func (b *Backup) Interval() time.Duration {
+	if b.DayOfMonth != 0 {
+		return 31 * 24 * time.Hour
+	}
 	return time.Duration(cmp.Or(b.Every, Default[Backup]().Every))
+}
+
+// PeriodAt returns the time from the last backup that is due by an instant to the next one.
+func (b *Backup) PeriodAt(t time.Time, zone *time.Location) calendar.Span {
+	if b.DayOfMonth != 0 {
+		return calendar.Monthly(int(b.DayOfMonth), b.Offset(), t, zone)
+	}
+	return calendar.Every(b.Interval(), b.Offset(), t, zone)
 }
 
 // Offset returns At as the time since midnight.
@@ -259,7 +280,13 @@ func (d *decoder) checkBackup(volume *VolumeSpec, job *Backup, key string, locat
 	for i, export := range job.Exports {
 		d.checkExportReference(volume, fmt.Sprintf("%s.exports[%d]", key, i), export, listed)
 	}
-	d.checkInterval(key+".max_age", job.Every, job.MaxAge)
+
+	hasOwnInterval := job.Every != 0 && job.Every != Default[Backup]().Every
+	if job.DayOfMonth != 0 && hasOwnInterval {
+		d.failAt(key+".day_of_month", "a job runs either monthly or every %v; set every to %v, or day_of_month to none",
+			job.Every, Default[Backup]().Every)
+	}
+	d.checkInterval(key+".max_age", Duration(job.Interval()), job.MaxAge)
 }
 
 // checkExportReference checks that a backup job or a mirror names an export that exists and is not
@@ -378,5 +405,10 @@ func (b *Backup) warning(key string, old any) string {
 
 // keepsFewerThan reports whether any rule of r keeps fewer backups than the same rule of old.
 func (r Retention) keepsFewerThan(old Retention) bool {
-	return r.Last < old.Last || r.Daily < old.Daily || r.Weekly < old.Weekly || r.Monthly < old.Monthly
+	for period, keep := range r.Keeps() {
+		if keep < old.Keeps()[period] {
+			return true
+		}
+	}
+	return r.Last < old.Last
 }

@@ -23,6 +23,9 @@ type Spec struct {
 	// Tick is the shortest interval between heartbeats, normally 20ms. A failover takes about
 	// ten ticks. The nodes lengthen the interval by themselves while they or their links are slow.
 	Tick Duration `json:"tick,omitempty" min:"1ms" max:"10s" zero:"that it stays as it is" since:"18"`
+	// TimeZone is the time zone of snapshot schedules and backup jobs, such as Europe/Berlin. A new
+	// cluster has that of its first machine. If it has never been set, it is UTC.
+	TimeZone string `json:"time_zone,omitempty" check:"timezone" since:"19"`
 	// Nodes are the settings of nodes that have joined. Nodes that are not listed keep theirs.
 	Nodes []NodeSpec `json:"nodes,omitempty"`
 	// Volumes are the file systems that clients mount.
@@ -234,7 +237,7 @@ type Export struct {
 	// Quota is what the export, and each user and group in it, may store.
 	Quota Quota `json:"quota,omitzero"`
 	// Snapshots are the numbers of scheduled snapshots to keep, such as
-	// hourly=24,daily=7,weekly=4.
+	// hourly=24,daily=7,weekly=4,monthly=12. Those under "frequent" are taken every 15 minutes.
 	Snapshots SnapshotSchedule `json:"snapshots,omitzero" flow:"true" zero:"no schedule" flag:"snapshots schedule"`
 	// Refer makes the export a referral, which sends NFSv4 clients to VOLUME:PATH, or to PATH@HOST
 	// on another NFS server.

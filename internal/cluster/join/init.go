@@ -36,6 +36,8 @@ type Options struct {
 	Release string
 	// Timing is the cluster's timing, for Init. Zero fields get their defaults.
 	Timing config.Timing
+	// TimeZone is the time zone of the cluster's schedules, for Init. The default is UTC.
+	TimeZone string
 	// Now is the time from which the certificates that Init creates are valid. The default is the
 	// current time.
 	Now time.Time
@@ -121,6 +123,7 @@ func Init(ctx context.Context, options Options) (*identity.Identity, error) {
 		CA:        string(id.CA),
 		SealedKey: sealedKey,
 		Timing:    options.Timing,
+		TimeZone:  options.TimeZone,
 		Node: cluster.Node{
 			Number:     1,
 			Name:       options.Name,

@@ -25,17 +25,19 @@ type Plugin struct{}
 func (Plugin) Open(_ context.Context, replica *feature.Replica) feature.Feature {
 	opened := &admin{replica: replica}
 	opened.keeper = NewKeeper(Config{
-		Volume:      replica.Volume,
-		Spec:        replica.Spec,
-		ConfirmSpec: replica.ConfirmSpec,
-		Exec:        opened.execScheduled,
-		BytesToFree: replica.Space.Lacks,
-		Headroom:    replica.Space.Headroom,
-		Receiving:   replica.Receiving,
-		Now:         replica.Now,
-		AgreedTime:  replica.Cluster.AgreedTime,
-		PublishLock: opened.publishLock,
-		Log:         replica.Log,
+		Volume:       replica.Volume,
+		Spec:         replica.Spec,
+		ConfirmSpec:  replica.ConfirmSpec,
+		Exec:         opened.execScheduled,
+		BytesToFree:  replica.Space.Lacks,
+		Headroom:     replica.Space.Headroom,
+		Receiving:    replica.Receiving,
+		Now:          replica.Now,
+		AgreedTime:   replica.Cluster.AgreedTime,
+		MajorityTime: replica.Cluster.MajorityTime,
+		TimeZone:     replica.TimeZone,
+		PublishLock:  opened.publishLock,
+		Log:          replica.Log,
 	})
 	return opened
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
@@ -58,6 +59,10 @@ type Config struct {
 	Now func() time.Time
 	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
 	AgreedTime func(ctx context.Context) (time.Time, error)
+	// MajorityTime is feature.Cluster.MajorityTime.
+	MajorityTime func(ctx context.Context) (_ time.Time, outvoted bool)
+	// TimeZone returns the time zone of the schedules.
+	TimeZone func() *time.Location
 	// PublishLock tells the cluster when the last lock ends, unless it knows that already.
 	PublishLock func(ctx context.Context, until time.Time) error
 	Log         *slog.Logger
@@ -165,10 +170,13 @@ func (s *surveyor) step(ctx context.Context, firstTick bool) {
 // scheduler runs the schedules during one leadership.
 type scheduler struct {
 	Config
-	// passSpec and passHour are what the last pass was made for.
-	passSpec *config.VolumeSpec
-	passHour time.Time
-	// doneSchedules holds the schedules that have been carried out in that hour, by path.
+	// These are what the last pass was made for.
+	passSpec              *config.VolumeSpec
+	passZone              *time.Location
+	passHour, passQuarter calendar.Span
+	// correction is what must be added to this node's clock, if the other nodes have outvoted it.
+	correction time.Duration
+	// doneSchedules holds the schedules that have been carried out in that quarter, by path.
 	doneSchedules map[string]config.SnapshotSchedule
 	// failures holds each export's first error in the last pass.
 	failures []api.ExportTrouble
@@ -193,20 +201,21 @@ func (s *scheduler) troubles() []api.ExportTrouble {
 	return s.failures
 }
 
-// step makes a pass over the exports' schedules if the hour or the configuration has changed, or if
-// a retry is due.
+// step makes a pass over the exports' schedules if a quarter of an hour has begun, if the
+// configuration has changed, or if a retry is due.
 func (s *scheduler) step(ctx context.Context) {
-	now := s.Now().Round(0) // without the monotonic reading, which would hide a jump
+	wall := s.Now().Round(0) // without the monotonic reading, which would hide a jump
 	monotonic := time.Now()
-	s.detectClockJump(now, monotonic)
+	s.detectClockJump(wall, monotonic)
 
 	spec := s.Spec()
-	hour := now.Truncate(time.Hour)
-	unchanged := spec == s.passSpec && hour.Equal(s.passHour)
+	zone := s.TimeZone()
+	unchanged := spec == s.passSpec && zone == s.passZone && s.passQuarter.Contains(wall.Add(s.correction))
 	retryDue := len(s.failures) > 0 && !monotonic.Before(s.retryAt)
 	if unchanged && !retryDue {
 		return
 	}
+	now := s.checkClock(ctx, spec)
 
 	// If this pass fails, the next one waits for as long as passes have been failing, up to a
 	// limit.
@@ -215,7 +224,7 @@ func (s *scheduler) step(ctx context.Context) {
 	}
 	s.retryAt = monotonic.Add(min(monotonic.Sub(s.failingSince), scheduleRetry))
 
-	scheduled := s.beginPass(spec, hour)
+	scheduled := s.beginPass(spec, now, zone)
 	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
 		// Nothing is carried out. One failure is enough to report the pause and to cause retries.
 		clear(s.doneSchedules)
@@ -230,6 +239,19 @@ func (s *scheduler) step(ctx context.Context) {
 	if beganToFail && ctx.Err() == nil {
 		s.Log.Info("a snapshot schedule failed; retrying", "export", s.failures[0].Path, "err", s.failures[0].Detail)
 	}
+}
+
+// checkClock renews the correction of this node's clock, and returns the corrected time. A node
+// that has started with a wrong clock has seen no jump.
+func (s *scheduler) checkClock(ctx context.Context, spec *config.VolumeSpec) time.Time {
+	s.correction = 0
+	hasSchedule := func(export config.Export) bool { return export.Snapshots != config.SnapshotSchedule{} }
+	if slices.ContainsFunc(spec.Exports, hasSchedule) {
+		if majority, outvoted := s.MajorityTime(ctx); outvoted {
+			s.correction = majority.Sub(s.Now().Round(0))
+		}
+	}
+	return s.Now().Round(0).Add(s.correction)
 }
 
 // detectClockJump pauses the schedules if the wall clock has not kept pace with the monotonic
@@ -247,17 +269,21 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 	s.lastMonotonic = monotonic
 }
 
-// beginPass returns the exports whose schedules have not been carried out in the given hour. It
-// marks them as done in advance, which scheduler.noteError undoes.
-func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
-	needsFullPass := s.passSpec == nil || !hour.Equal(s.passHour)
+// beginPass returns the exports whose schedules have not been carried out in their current periods.
+// It marks them as done in advance, which scheduler.noteError undoes.
+func (s *scheduler) beginPass(spec *config.VolumeSpec, now time.Time, zone *time.Location) []*config.Export {
+	// All periods but the quarters begin with an hour.
+	needsFullPass := s.passSpec == nil || zone != s.passZone || !s.passHour.Contains(now)
+	newQuarter := !s.passQuarter.Contains(now)
 	var doneBefore map[string]config.SnapshotSchedule
 	if !needsFullPass {
 		doneBefore = s.doneSchedules
 	}
 
 	s.passSpec = spec
-	s.passHour = hour
+	s.passZone = zone
+	s.passHour = calendar.Hour.Containing(now, zone)
+	s.passQuarter = calendar.QuarterHour.Containing(now, zone)
 	s.failures = nil
 	s.doneSchedules = map[string]config.SnapshotSchedule{}
 
@@ -269,7 +295,8 @@ func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config
 		}
 
 		s.doneSchedules[export.Path] = export.Snapshots
-		if doneBefore[export.Path] != export.Snapshots {
+		dueAgain := newQuarter && export.Snapshots.Frequent > 0
+		if dueAgain || doneBefore[export.Path] != export.Snapshots {
 			scheduled = append(scheduled, export)
 		}
 	}
@@ -350,7 +377,7 @@ func (s *scheduler) plan(
 	if info.Mirror {
 		return nil, nil
 	}
-	return plan(export.Snapshots, existing, now, s.lockStart)
+	return plan(export.Snapshots, existing, now, s.lockStart, s.passZone)
 }
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.

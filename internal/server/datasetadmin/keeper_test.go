@@ -145,7 +145,8 @@ func TestPlan(t *testing.T) {
 				tc.edit(have)
 			}
 
-			specs, drop := plan(tc.schedule, have, at(tc.now).In(time.FixedZone("", 5*3600+1800)), at(tc.now))
+			now := at(tc.now)
+			specs, drop := plan(tc.schedule, have, now.In(time.FixedZone("", 5*3600+1800)), now, time.UTC)
 
 			var take []string
 			for _, s := range specs {
@@ -163,6 +164,9 @@ type fakeVolume struct {
 	Volume
 	spec   config.VolumeSpec
 	offset atomic.Int64 // of the wall clock
+	// hasMajority means that other nodes have the right time.
+	hasMajority bool
+	zone        atomic.Pointer[time.Location] // nil stands for UTC
 
 	mu              sync.Mutex
 	snapshots       map[string][]dataset.Snapshot
@@ -277,15 +281,17 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
 	keeper := NewKeeper(Config{
-		ConfirmSpec: func(context.Context) error { return nil },
-		BytesToFree: func() uint64 { return 0 },
-		Volume:      f,
-		Spec:        func() *config.VolumeSpec { return &f.spec },
-		Exec:        f.exec,
-		Now:         f.now,
-		Log:         slog.New(slog.DiscardHandler),
-		AgreedTime:  func(context.Context) (time.Time, error) { return time.Now(), nil },
-		PublishLock: func(context.Context, time.Time) error { return nil },
+		ConfirmSpec:  func(context.Context) error { return nil },
+		BytesToFree:  func() uint64 { return 0 },
+		Volume:       f,
+		Spec:         func() *config.VolumeSpec { return &f.spec },
+		Exec:         f.exec,
+		Now:          f.now,
+		Log:          slog.New(slog.DiscardHandler),
+		AgreedTime:   func(context.Context) (time.Time, error) { return time.Now(), nil },
+		MajorityTime: func(context.Context) (time.Time, bool) { return time.Now(), f.hasMajority },
+		TimeZone:     func() *time.Location { return cmp.Or(f.zone.Load(), time.UTC) },
+		PublishLock:  func(context.Context, time.Time) error { return nil },
 	})
 	go keeper.Run(ctx)
 

@@ -34,6 +34,8 @@ type Replica struct {
 	Volume *volume.Volume
 	// Spec returns the volume's current settings, which must not be modified.
 	Spec func() *config.VolumeSpec
+	// TimeZone returns the current time zone of schedules.
+	TimeZone func() *time.Location
 	// Now reads the wall clock.
 	Now func() time.Time
 	Log *slog.Logger
@@ -91,6 +93,9 @@ type Cluster interface {
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
 	AgreedTime(ctx context.Context) (time.Time, error)
+	// MajorityTime returns the time on which a majority of the nodes agrees, if this node's clock
+	// differs from it. Schedules then go by that time.
+	MajorityTime(ctx context.Context) (_ time.Time, outvoted bool)
 	// Note records an event in the background, as soon as the cluster can accept it.
 	Note(e event.Event)
 	// Peer returns a client for another node's API.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/calendar"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/server/feature"
 	"holdfast/internal/volume"
@@ -97,6 +99,7 @@ func (s *Server) openFeatures(plugins []feature.Plugin) {
 		Dir:      s.dir,
 		Volume:   s.volume,
 		Spec:     s.spec.Load,
+		TimeZone: func() *time.Location { return calendar.Zone(s.inForce.Load().TimeZone) },
 		Now:      s.platform.Now,
 		Log:      s.log,
 		Cluster:  s.host,

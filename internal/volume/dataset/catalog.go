@@ -146,6 +146,8 @@ const maxVersionsExamined = 1 << 12
 // Snapshot describes a snapshot of a dataset.
 type Snapshot struct {
 	schema.SnapshotSpec
+	// Index is that of the log entry that has taken it.
+	Index uint64
 	// Usage is that of the dataset at the time.
 	Usage exportfs.Usage
 	// UniqueBytes is the space that deleting this snapshot alone would free, and CumulativeBytes
@@ -501,6 +503,7 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 		if !snapshot.Hidden() {
 			all = append(all, Snapshot{
 				SnapshotSpec:    snapshot.SnapshotSpec,
+				Index:           snapshot.Index,
 				Usage:           snapshot.Usage,
 				UniqueBytes:     unique,
 				CumulativeBytes: cumulative,
