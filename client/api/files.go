@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -16,9 +17,15 @@ var (
 	OpFileVersions = public[FileVersionOptions, FileVersions]("GET /v1/volumes/{volume}/files/versions",
 		right.Files, Costly, Newer)
 	// OpRestoreFile restores a file or a directory from a snapshot or a backup, in its place or
-	// beside it. It deletes nothing.
+	// beside it. It deletes nothing. It goes on if the request ends, and an equal request joins it.
 	OpRestoreFile = public[FileRestoreRequest, RestoredFile]("POST /v1/volumes/{volume}/files/restore",
 		right.Files, Once, Newer, WithoutMajority)
+	// OpRestores lists the running and the recent restores of a volume, newest first.
+	OpRestores = public[None, []Restore]("GET /v1/volumes/{volume}/restores", right.Files, Newer)
+	// OpCancelRestore stops a restore, and returns it once it has ended. It needs the right with
+	// which that restore was started.
+	OpCancelRestore = public[CancelRestoreRequest, Restore]("POST /v1/volumes/{volume}/restores/cancel",
+		right.Files, Newer, WithoutMajority)
 )
 
 // The default and the maximum of FileListOptions.Limit.
@@ -168,22 +175,95 @@ type FileRestoreRequest struct {
 	FileSource
 	// Beside restores it under a new name in the same directory.
 	Beside bool `json:"beside,omitzero"`
-	// Replace restores it under its own name, and keeps what is there now under a new name.
+	// Replace makes the path what it was. Directories that exist stay, and so do unchanged files.
+	// Changed and newer files are set aside.
 	Replace bool `json:"replace,omitzero"`
+	// Only is like Replace, but leaves newer files alone. With "missing", it restores only what is
+	// missing, and with "changed" also what has changed.
+	Only string `json:"only,omitzero"`
 	// DryRun only says what would be done.
 	DryRun bool `json:"dry_run,omitzero"`
 }
+
+// The values of FileRestoreRequest.Only.
+const (
+	OnlyMissing = "missing"
+	OnlyChanged = "changed"
+)
 
 // RestoredFile is the result of restoring a file or a directory.
 type RestoredFile struct {
 	// Path is where it is. Something incomplete from a damaged backup never gets its own name.
 	Path string `json:"path"`
-	// Kept is the new path of what was replaced.
+	// Kind is as in a FileEntry.
+	Kind string `json:"kind,omitzero"`
+	// Kept is the new path of what was replaced. For a directory, the displaced files are below it.
 	Kept string `json:"kept,omitzero"`
 	FileSource
 	// Files includes directories, and Bytes leaves out holes.
 	Files uint64 `json:"files"`
 	Bytes uint64 `json:"bytes"`
+	// Unchanged counts the files that were left as they are, and SetAside those that have lost
+	// their names. Skipped counts the paths that could not be restored, which have warnings.
+	Unchanged uint64 `json:"unchanged,omitzero"`
+	SetAside  uint64 `json:"set_aside,omitzero"`
+	Skipped   uint64 `json:"skipped,omitzero"`
 	BackupLosses
 	Warnings []string `json:"warnings"`
+}
+
+// Err returns an error if the restore is incomplete.
+func (r *RestoredFile) Err() error {
+	switch {
+	case !r.Complete:
+		return errors.New("the restore is incomplete: `holdfast backup verify` shows whether another backup is intact")
+	case r.Skipped > 0:
+		return errors.New("the restore is incomplete: its warnings say which paths were left out, and what to do")
+	}
+	return nil
+}
+
+// The values of Restore.Kind.
+const (
+	RestoreOfFile   = "file"      // OpRestoreFile
+	RestoreOfBackup = "backup"    // OpRestoreBackup
+	RestoreOfVolume = "take-over" // OpTakeOver
+)
+
+// The values of Restore.State.
+const (
+	RestoreRunning  = "running"
+	RestoreDone     = "done"
+	RestoreFailed   = "failed"
+	RestoreCanceled = "canceled"
+)
+
+// Restore is a restore that is running or has ended. Its long texts and lists are shortened.
+type Restore struct {
+	ID     string `json:"id"`
+	Volume string `json:"volume"`
+	// Kind is file, backup or take-over.
+	Kind string `json:"kind"`
+	// Path is what is being restored.
+	Path string `json:"path"`
+	// By is the user that has started it.
+	By string `json:"by"`
+	// State is running, done, failed or canceled.
+	State   string    `json:"state"`
+	Started time.Time `json:"started"`
+	// Ended is absent while it runs, and if a failover has interrupted it.
+	Ended time.Time `json:"ended,omitzero"`
+	// Progress describes how far a running restore has got.
+	Progress string `json:"progress,omitzero"`
+	// Error says why it has failed or is incomplete, and what to do.
+	Error string `json:"error,omitzero"`
+	// File is the result for the kind file, and Backup that for the other kinds.
+	File   *RestoredFile   `json:"file,omitzero"`
+	Backup *RestoredBackup `json:"backup,omitzero"`
+}
+
+// CancelRestoreRequest selects a restore.
+type CancelRestoreRequest struct {
+	// ID is that in the list of restores.
+	ID string `json:"id,omitzero"`
 }

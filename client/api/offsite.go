@@ -17,7 +17,7 @@ var (
 	OpVerifyBackup = public[BackupSource, Verification]("POST /v1/volumes/{volume}/backups/verify",
 		right.Data, WithoutMajority)
 	// OpRestoreBackup restores exports, a directory or a file from a backup, without replacing any
-	// file. The result lists what damage has cost.
+	// file. The result lists what damage has cost. It goes on if the request ends.
 	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore",
 		right.Data, WithoutMajority)
 	// OpBackUpCopy makes a full backup of the responding node's copy, without a job.

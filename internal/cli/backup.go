@@ -75,6 +75,7 @@ If the first backup would delete any, the command says how many and needs --yes.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
+  holdfast backup set main archive --repository /mnt/archive/main --day-of-month 1 --keep monthly=24
   holdfast backup set main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
     --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12
   holdfast backup set main hourly --rate 2MiB   # also slows a running backup`,
@@ -565,7 +566,10 @@ func newBackupRestore(o *options) *cobra.Command {
 		Short: "Restore exports, a directory or a file from a backup",
 		Long: `Restore all exports of a backup into a volume, or only the export, directory or file that --path names,
 with the exports below it. Nothing is replaced: the destination must not exist, or must be an empty
-export. Repeat the command to continue an interrupted restore from the same backup.
+export. To restore into existing files, use "holdfast export file restore".
+
+The restore goes on if you interrupt the command; see "holdfast export file restores". If it fails,
+repeat the command to continue from the same backup.
 
 --repository selects the backups of another volume or cluster. The volume's leader reads them, so a
 key or credentials file must be stored (secret:NAME), or in /etc/holdfast/secrets on the data nodes.
@@ -573,7 +577,7 @@ key or credentials file must be stored (secret:NAME), or in /etc/holdfast/secret
 --take-over creates the volume, in place of the one that was backed up. Clients keep their mounts, but
 programs must reopen their files. Use it only if the original is permanently lost: if both exist,
 clients mix up their files. The volume gets the settings in the backup or in --file, except for backup
-jobs and mirrors. The node that you ask reads the repository, and starts over after an interruption.
+jobs and mirrors. The node that you ask reads the repository, and starts over after a failure.
 Clones come back as full copies, so the volume may need more space than before.
 
 If the backup is damaged, everything intact is restored, and the rest is listed. The lost parts of a
@@ -622,23 +626,12 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 			}
 			res, err := askSaying(cmd, o, "restoring", restore)
 			if err != nil {
-				return err
+				return ifInterrupted(err, restoreGoesOn(args[0]))
 			}
 
 			o.warn(res.Warnings)
 			err = o.print(res, func() error {
-				paths := cmp.Or(api.Printable(api.List(res.Paths)), "nothing")
-				o.sayf("restored %s from backup %s", paths, api.Printable(res.Name))
-				o.sayLosses(&res.BackupLosses)
-				o.sayOmitted(&res.Backup)
-				for _, path := range res.Missing {
-					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it",
-						api.Printable(path))
-				}
-				for _, path := range res.Unexported {
-					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS",
-						api.Printable(path), args[0])
-				}
+				o.sayRestoredBackup(args[0], &res)
 				return nil
 			})
 			if err != nil {
@@ -667,6 +660,21 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 		"cluster `file` with the volume's settings (default: those in the backup)")
 	forceFlag(cmd, &force)
 	return cmd
+}
+
+func (o *options) sayRestoredBackup(volume string, res *api.RestoredBackup) {
+	paths := cmp.Or(api.Printable(api.List(res.Paths)), "nothing")
+	o.sayf("restored %s from backup %s", paths, api.Printable(res.Name))
+	o.sayLosses(&res.BackupLosses)
+	o.sayOmitted(&res.Backup)
+	for _, path := range res.Missing {
+		o.sayf("warning: the export %s is not in this backup, so nothing was restored to it",
+			api.Printable(path))
+	}
+	for _, path := range res.Unexported {
+		o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS",
+			api.Printable(path), volume)
+	}
 }
 
 // volumeIn returns a volume's settings from a cluster file, or nil if no file is named.

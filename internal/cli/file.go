@@ -33,7 +33,7 @@ Exit code: 2 without a subcommand.`,
   holdfast export file versions main /home/ann/report.odt
   holdfast export file restore main /home/ann/report.odt`,
 	}
-	cmd.AddCommand(newFileList(o), newFileVersions(o), newFileRestore(o))
+	cmd.AddCommand(newFileList(o), newFileVersions(o), newFileRestore(o), newRestores(o))
 	return cmd
 }
 
@@ -227,21 +227,35 @@ func newFileRestore(o *options) *cobra.Command {
 Without --snapshot or --backup, this takes the newest version that differs from the present one. For a
 directory, that is the newest snapshot or backup that has it.
 
-Nothing is deleted. If PATH exists, choose --beside or --replace; on a terminal, the command asks.
-Programs that have a replaced file open keep using it under its new name, until they open PATH again.
-A client may take a minute to notice the restore, unless you list the directory there.
+If PATH exists, choose one of these; on a terminal, the command asks:
 
-If the backup is damaged, what is intact is restored beside PATH, and the rest is listed.
+  --only missing   brings back what is missing, and changes nothing else
+  --only changed   also brings back the files that have changed
+  --replace        also sets aside newer files, so that PATH is as it was
+  --beside         restores a copy under a new name
+
+The first three keep PATH and its subdirectories, so their mounts go on working, and leave unchanged
+files alone. PATH may then be a whole export. Nothing is deleted: displaced files go to a directory
+.replaced-DATE-RANDOM at the top of the export, which only their owner can enter. Programs that have
+one open keep using it, until they open its path again. A client may take a minute to notice the
+restore, unless you list the directory there.
+
+The restore goes on if you interrupt the command; see "holdfast export file restores". If the backup is
+damaged, what is intact is restored beside PATH, and the rest is listed.
 
 Exit code: 0 if it is restored completely, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export file restore main /home/ann/report.odt
+  holdfast export file restore main /home/ann --only missing
   holdfast export file restore main /home/ann/thesis --snapshot daily.2030-01-31_0000 --beside
   holdfast export file restore main /home/ann/report.odt --backup 2030-01-04T02:30:00Z --replace`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Path = filePath(args[1])
-			undecided := !request.Beside && !request.Replace
+			if !slices.Contains([]string{"", api.OnlyMissing, api.OnlyChanged}, request.Only) {
+				return usagef("--only takes %s or %s", api.OnlyMissing, api.OnlyChanged)
+			}
+			undecided := !request.Beside && !request.Replace && request.Only == ""
 			if undecided && isTerminal(o.in) && isTerminal(o.errOut) {
 				if err := askWhereToRestore(cmd, o, args[0], &request); err != nil {
 					return err
@@ -250,32 +264,60 @@ Exit code: 0 if it is restored completely, 2 if the command line is wrong, 1 oth
 
 			result, err := restoreFile(cmd, o, args[0], request)
 			if err != nil {
-				return ifInterrupted(err, "it is restored completely or not at all: list its directory to see which")
+				return ifInterrupted(err, restoreGoesOn(args[0]))
 			}
 
 			o.warn(result.Warnings)
 			err = o.print(result, func() error {
-				o.sayf("restored %s from %s: %s, %s", filePathText(result.Path), api.Printable(result.Title()),
-					count(int(result.Files), "file", "files"), humanize.IBytes(result.Bytes))
-				if result.Kept != "" {
-					o.sayf("what was there is now %s", filePathText(result.Kept))
-				}
-				o.sayLosses(&result.BackupLosses)
+				o.sayRestoredFile(&result)
 				return nil
 			})
-			if err == nil && !result.Complete {
-				return errors.New("the restore is incomplete: " +
-					"`holdfast backup verify` shows whether another backup is intact")
+			if err != nil {
+				return err
 			}
-			return err
+			return result.Err()
 		},
 	}
 
 	fileSourceFlags(o, cmd, &request.FileSource)
 	cmd.Flags().BoolVar(&request.Beside, "beside", false, "restore it under a new name in the same directory")
-	cmd.Flags().BoolVar(&request.Replace, "replace", false, "restore it in place, and rename what is there now")
-	cmd.MarkFlagsMutuallyExclusive("beside", "replace")
+	cmd.Flags().BoolVar(&request.Replace, "replace", false, "restore in place, and set aside changed and newer files")
+	cmd.Flags().StringVar(&request.Only, "only", "",
+		"restore in place only the files of this `kind`: missing, or changed (which includes missing)")
+	cmd.MarkFlagsMutuallyExclusive("beside", "replace", "only")
 	return cmd
+}
+
+func restoredAmountText(result *api.RestoredFile) string {
+	text := count(int(result.Files), "file", "files") + ", " + humanize.IBytes(result.Bytes)
+	if result.Unchanged > 0 {
+		text += fmt.Sprintf(" (%d more left alone)", result.Unchanged)
+	}
+	return text
+}
+
+func (o *options) sayRestoredFile(result *api.RestoredFile) {
+	file, source := filePathText(result.Path), api.Printable(result.Title())
+	if result.Files+result.SetAside+result.Skipped == 0 {
+		o.sayf("%s needs nothing from %s, so nothing was changed", file, source)
+		o.sayf("`holdfast export file versions` lists the older versions, which --snapshot or --backup selects")
+		return
+	}
+
+	o.sayf("restored %s from %s: %s", file, source, restoredAmountText(result))
+	o.sayKept(result)
+	o.sayLosses(&result.BackupLosses)
+}
+
+// sayKept says where a restore has put what it has displaced. result may be nil.
+func (o *options) sayKept(result *api.RestoredFile) {
+	switch {
+	case result == nil || result.Kept == "":
+	case result.Kind == api.FileDirectory && result.SetAside > 0:
+		o.sayf("set aside %s in %s", count(int(result.SetAside), "file", "files"), filePathText(result.Kept))
+	default:
+		o.sayf("what was there is now %s", filePathText(result.Kept))
+	}
 }
 
 func restoreFile(
@@ -287,7 +329,7 @@ func restoreFile(
 	return askSaying(cmd, o, "looking for the files", restore)
 }
 
-// askWhereToRestore lets the user choose between Beside and Replace if the path exists. It also
+// askWhereToRestore lets the user choose what happens if the path exists. It also
 // fixes the request's source, so that the version is the one that the question has named.
 func askWhereToRestore(cmd *cobra.Command, o *options, volume string, request *api.FileRestoreRequest) error {
 	trial := *request
@@ -301,17 +343,27 @@ func askWhereToRestore(cmd *cobra.Command, o *options, volume string, request *a
 
 	o.warn(plan.Warnings)
 	question := fmt.Sprintf("%s exists. The version in %s can go beside it, or replace it.\n"+
-		"If it is replaced, it is kept as %s.\nType beside or replace: ",
+		"What is replaced is kept in %s.\n",
 		filePathText(plan.Path), api.Printable(plan.Title()), filePathText(plan.Kept))
-	word, _, err := o.prompt(cmd.Context(), question)
+	choices := "beside or replace"
+	if plan.Kind == api.FileDirectory {
+		question += "You can also restore only the missing files, or the missing and the changed ones.\n"
+		choices = "missing, changed, replace or beside"
+	}
+	word, _, err := o.prompt(cmd.Context(), question+"Type "+choices+": ")
 	if err != nil {
 		return err
 	}
 
-	request.Beside = strings.EqualFold(word, "beside")
-	request.Replace = strings.EqualFold(word, "replace")
-	if !request.Beside && !request.Replace {
-		return usagef("%q is neither beside nor replace: nothing was changed", word)
+	switch answer := strings.ToLower(word); answer {
+	case "beside":
+		request.Beside = true
+	case "replace":
+		request.Replace = true
+	case api.OnlyMissing, api.OnlyChanged:
+		request.Only = answer
+	default:
+		return usagef("%q is not one of %s: nothing was changed", word, choices)
 	}
 	return nil
 }

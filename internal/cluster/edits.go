@@ -14,8 +14,8 @@ import (
 // Edits describes a command's changes to the configuration, for the events that it causes. The
 // leader works them out before it proposes the command, because releases word them differently.
 type Edits struct {
-	// BySubject has a key for each event: volumes[NAME], groups[NAME], notify[NAME], tick, or
-	// nodes[NAME].SETTING.
+	// BySubject has a key for each event: volumes[NAME], groups[NAME], notify[NAME], tick,
+	// time_zone, or nodes[NAME].SETTING.
 	BySubject map[string]Edit `json:"by_subject,omitzero"`
 }
 

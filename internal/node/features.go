@@ -16,7 +16,7 @@ func (n *Node) listFeatures() []feature.Plugin {
 		datasetadmin.Plugin{},
 		auditlog.Plugin{},
 		copier.Plugin{}, // it adds to the summary that datasetadmin puts in the status
-		offsite.Plugin{Host: n.offsite, Storage: n.newBackupStorage()},
+		offsite.Plugin{Host: n.offsite, Storage: n.newBackupStorage(), Run: volumeHost{node: n}.Run},
 	}
 }
 

@@ -446,8 +446,14 @@ func (tx *Tx) applyCommand(command *dataset.Command) (refusal *cause.Error) {
 	case command.FinishTransfer != nil:
 		return tx.transfers.Finish(command.FinishTransfer)
 	case command.Graft != nil:
-		tx.replacesOneFile = command.Graft.Replaces()
+		tx.replacesFewFiles = command.Graft.Replaces()
 		return tx.datasets.Graft(command.Graft)
+	case command.Merge != nil:
+		tx.replacesFewFiles = true
+		return tx.datasets.Merge(command.Merge)
+	case command.SetRestores != nil:
+		tx.meta.Batch.Set(schema.KeyRestores, command.SetRestores)
+		return nil
 	case command.SetPredecessor != nil:
 		return tx.setPredecessor(command.SetPredecessor)
 	case command.SetStage != "":

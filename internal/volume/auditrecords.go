@@ -113,7 +113,7 @@ func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
 	if refusal != nil {
 		record.Status = nfsstatus.ErrPerm
 		record.Detail = text + ": " + refusal.Message
-	} else if command.Rollback != nil || command.Destroy != nil || command.Graft.Replaces() {
+	} else if command.RemovesFiles() {
 		// By convention, this marks an action that removes files.
 		record.Replaced = schema.RootIno
 	}

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -72,6 +73,15 @@ func (v *Volume) GivesWay(path string) (bool, error) { return v.catalog.GivesWay
 
 // CheckVacant checks that a path could be created; see dataset.Catalog.
 func (v *Volume) CheckVacant(path string) error { return v.catalog.CheckVacant(path) }
+
+// RestoreRecords returns the last dataset.Command.SetRestores, or nil.
+func (v *Volume) RestoreRecords() (records []byte, err error) {
+	err = v.base.Inspect(func(*txn.Tx) (err error) {
+		records, err = schema.Get(v.base.Store, schema.KeyRestores)
+		return err
+	})
+	return records, err
+}
 
 // MeasureSend returns about the amount that Send yields; see snapdiff.Measure.
 func (v *Volume) MeasureSend(ctx context.Context, options snapdiff.SendOptions) (snapdiff.Amount, error) {

@@ -38,7 +38,7 @@ type Tx struct {
 	settings *Settings // those of an EntrySettings
 	costs    Costs     // see Volume.AppliedCosts
 
-	replacesOneFile bool // the entry is a graft that moves a file aside
+	replacesFewFiles bool // the entry is a graft or a merge, which names the files that it moves
 }
 
 // connect sets up the parts of the Tx, each on top of those that it uses.
@@ -75,7 +75,7 @@ func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 
 	// Programs execute calls and commands on behalf of clients. All else is the volume's own work.
 	tx.meta.Internal = entry.Kind != EntryCall && entry.Kind != EntryCommand
-	tx.replacesOneFile = false
+	tx.replacesFewFiles = false
 	tx.meta.Blocks.Sums = v.sums
 	tx.meta.Random = entry.Random
 	tx.meta.Space.Room = entry.Room
@@ -156,7 +156,7 @@ func (tx *Tx) Immutable(inode *schema.Inode) bool { return tx.meta.Immutable(ino
 
 // ChangesManyFiles reports whether tx is a step of the volume's own work that may go on to change
 // all files of an export.
-func (tx *Tx) ChangesManyFiles() bool { return tx.meta.Internal && !tx.replacesOneFile }
+func (tx *Tx) ChangesManyFiles() bool { return tx.meta.Internal && !tx.replacesFewFiles }
 
 // Exports returns the replicated export table, sorted by path. It must not be changed.
 func (tx *Tx) Exports() []schema.Export { return tx.meta.Exports() }

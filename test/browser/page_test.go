@@ -176,7 +176,8 @@ func TestViews(t *testing.T) {
 		const {op} = await import("./base/api.js");
 		const admitted = [];
 		for (const [name, operation] of Object.entries(op)) {
-			const mayRead = operation.method === "GET" && !["Files", "FileVersions", "Diff", "Audit"].includes(name);
+			const mayRead = operation.method === "GET" &&
+				!["Files", "FileVersions", "Restores", "Diff", "Audit"].includes(name);
 			if (mayRead) continue;
 			const refusal = await operation.of("demo").call().catch(error => error);
 			if (refusal.status !== 403) admitted.push(name);

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -183,7 +182,7 @@ func restoreFiles(page console, mount *nfsclient.V4) {
 	page.typeName("budget.txt")
 	page.submit(`.*restore projects /reports/budget.txt --job nightly --backup \S+ --replace`, "Restore", "is now")
 	site.expectFile(mount, "budget.txt", "first draft")
-	site.expectFile(mount, path.Base(page.Text(".result p:nth-child(2) .name")), "second draft")
+	site.expectFile(mount, strings.TrimPrefix(page.Text(".result p:nth-child(2) .name"), "/reports/"), "second draft")
 
 	page.follow("Close", "Audit log")
 	page.Await("main", `helpdesk.*/reports/budget.txt`)

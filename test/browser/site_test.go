@@ -221,7 +221,14 @@ func (s *site) writeFile(mount *nfsclient.V4, name, text string) {
 func (s *site) expectFile(mount *nfsclient.V4, name, want string) {
 	s.t.Helper()
 	ctx := s.t.Context()
-	file, err := mount.Open(ctx, mount.Root(), name, nfsclient.OpenOptions{})
+	dir := mount.Root()
+	if parent, base, nested := strings.Cut(name, "/"); nested {
+		found, _, err := mount.Lookup(ctx, dir, parent)
+		s.check(err)
+		dir, name = found, base
+	}
+
+	file, err := mount.Open(ctx, dir, name, nfsclient.OpenOptions{})
 	s.check(err)
 	content := make([]byte, 1024)
 	length, _, err := file.Read(ctx, content, 0)

@@ -49,9 +49,9 @@ func TestClientSeesRestoredFiles(t *testing.T) {
 	// As after any other client's change, a cached name lasts until its directory is looked at.
 	expect("test -e /mnt/dir/removed || echo missing", "missing")
 	expect("ls /mnt/dir; cat /mnt/dir/removed", "removed former")
-	expect("cd /mnt; ls >/dev/null; cat report report.replaced-*", "former present")
+	expect("cd /mnt; ls >/dev/null; cat report .replaced-*/report~", "former present")
 
 	expect("echo >/tmp/go; cat /tmp/result", "present")
-	expect("cd /mnt; cat log log.replaced-*", "former present more")
+	expect("cd /mnt; cat log .replaced-*/log~", "former present more")
 	checkEqual(t, cluster)
 }

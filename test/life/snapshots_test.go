@@ -19,6 +19,8 @@ var snapshotActions = []action{
 	{name: "clone a snapshot", weight: 2, do: cloneSnapshot},
 	{name: "roll back", weight: 2, do: rollBack},
 	{name: "restore a file", weight: 1, do: restoreFile},
+	{name: "restore a directory", weight: 2, do: restoreDirectory},
+	{name: "cancel a restore", weight: 1, do: cancelRestore},
 	{name: "change a schedule", weight: 6, do: changeSchedule},
 	{name: "list the snapshots", weight: 5, do: listSnapshots},
 }
@@ -155,6 +157,42 @@ func restoreFile(t *turn) {
 	})
 	if isLoss(err) {
 		t.fail(ruleRetention, "the restored file %s of %s: %v", restored.Path, v.name, err)
+	}
+}
+
+// restoreDirectory returns the files of an export to a snapshot, in place.
+func restoreDirectory(t *turn) {
+	v, e, s := t.someSnapshot(true /* own */, func(v *volume, e *export, s *snapshot) bool {
+		return e != v.data() && len(s.files) > 0
+	})
+	if v == nil {
+		return
+	}
+
+	e.files = withoutHandles(s.files)
+	dir := path.Join(e.path, filesDir)
+	if !t.onVolume(v, "export", "file", "restore", v.name, dir, "--snapshot", s.name, "--replace").ok {
+		e.retired = true // it may go on, or have stopped halfway
+	}
+}
+
+// cancelRestore cancels the newest restore, which a command that has failed may have left running.
+func cancelRestore(t *turn) {
+	v := t.ownVolume()
+	if v == nil {
+		return
+	}
+
+	ended, err := query(t, t.someDataNode(), func(ctx context.Context, c *client.Client) (api.Restore, error) {
+		all, err := c.Restores(ctx, v.name)
+		if err != nil || len(all) == 0 {
+			return api.Restore{}, err
+		}
+		return c.CancelRestore(ctx, v.name, api.CancelRestoreRequest{ID: all[0].ID})
+	})
+	t.say("# the newest restore of %s is canceled: %s, %v", v.name, ended.State, err)
+	if err == nil && ended.State == api.RestoreRunning {
+		t.fail(ruleRetention, "restore %s of %s is still running after it was canceled", ended.ID, v.name)
 	}
 }
 

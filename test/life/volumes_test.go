@@ -183,6 +183,10 @@ func applyFile(t *turn) {
 		}
 	}
 
+	if gibibytes%2 == 0 {
+		file["time_zone"] = "Asia/Kathmandu" // ahead of UTC, so that no snapshot's name comes back
+	}
+
 	edited, err := json.Marshal(file)
 	name := t.path(t.newName("cluster") + ".yaml")
 	t.site.Must(err, os.WriteFile(name, edited, 0o600))

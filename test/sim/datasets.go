@@ -209,6 +209,8 @@ func (a *administrator) applied(entry, reply []byte) {
 		delete(a.snapshots[command.DeleteSnapshot.Path], command.DeleteSnapshot.Name)
 	case command.Graft != nil:
 		a.restorer.applied(command.Graft)
+	case command.Merge != nil:
+		a.restorer.merged(command.Merge)
 	case command.Clone != nil && command.Clone.Part == 0:
 		a.clones[command.Clone.To] = a.snapshots[command.Clone.Path][command.Clone.Name]
 		if command.Clone.Path == exportPath {

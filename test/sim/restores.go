@@ -4,6 +4,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"holdfast/internal/volume"
@@ -14,11 +15,13 @@ import (
 
 // The administrator also restores single files and directories, with the entries of package
 // offsite: a part of a snapshot is cloned to a scratch dataset, and grafted into the export. All go
-// to one path, and move what is there aside. They share blocks with the files that clients are
-// changing, become part of later snapshots and transfers, and must outlive all snapshots.
+// to one path, and move what is there aside, by a graft or by a merge. They share blocks with the
+// files that clients are changing, become part of later snapshots and transfers, and must outlive
+// all snapshots.
 
 const (
 	restoreChance = 0.3 // for each tick
+	mergeChance   = 0.5
 	maxRestores   = 4
 	scratchPrefix = "/scratch"
 	restoredPath  = exportPath + "/restored"
@@ -28,6 +31,10 @@ const (
 type restorer struct {
 	admin *administrator
 	rng   stream
+	// merging decides between the two kinds of command.
+	merging stream
+	// owner is that of restoredPath.
+	owner uint32
 	// parts holds the files that each scratch dataset gets, until they are grafted.
 	parts map[string]listing
 	// grafted holds what the restored paths and the replaced ones must show.
@@ -38,6 +45,7 @@ func newRestorer(admin *administrator) *restorer {
 	return &restorer{
 		admin:   admin,
 		rng:     admin.world.stream("restorer"),
+		merging: admin.world.stream("merger"),
 		parts:   map[string]listing{},
 		grafted: map[string]listing{},
 	}
@@ -70,15 +78,35 @@ func (r *restorer) next(all []dataset.Info) *dataset.Command {
 
 	scratch := all[i].Path
 	if r.parts[scratch] == nil || r.rng.chance(abandonChance) {
+		if r.merging.chance(abandonChance) {
+			return &dataset.Command{SetRestores: []byte(strconv.Quote(scratch))}
+		}
 		return &dataset.Command{Destroy: &dataset.Destroy{Path: scratch}}
 	}
 
 	// The clone may be unfinished, and the volume must then refuse the graft.
+	if r.merging.chance(mergeChance) {
+		return &dataset.Command{Merge: r.merge(scratch)}
+	}
 	place := &dataset.Place{Path: []byte(restoredPath), Dir: r.admin.world.oracle.reference.InodeAt(exportPath)}
 	if r.grafted[restoredPath] != nil {
 		place.Aside = []byte(r.admin.name("replaced"))
 	}
 	return &dataset.Command{Graft: &dataset.Graft{Path: scratch, Name: dataset.PartName, Place: place}}
+}
+
+// merge returns the command that moves the part in a scratch dataset into place.
+func (r *restorer) merge(scratch string) *dataset.Merge {
+	reference := r.admin.world.oracle.reference
+	step := dataset.MergeStep{Name: []byte(path.Base(restoredPath)), Entry: []byte(dataset.PartName), Replace: true}
+	return &dataset.Merge{
+		Path:    []byte(exportPath),
+		Dir:     reference.InodeAt(exportPath),
+		Scratch: scratch,
+		From:    reference.InodeAt(scratch),
+		Steps:   []dataset.MergeStep{step},
+		Aside:   dataset.Aside{Top: exportPath, Secret: scratch},
+	}
 }
 
 // begin returns the clone of a random part of a snapshot, or nil.
@@ -126,8 +154,41 @@ func (r *restorer) applied(graft *dataset.Graft) {
 	} else if r.grafted[restoredPath] != nil {
 		world.fail("a restore has overwritten %s", restoredPath)
 	}
-	r.grafted[restoredPath] = r.parts[graft.Path]
-	delete(r.parts, graft.Path)
+	r.arrived(graft.Path)
+}
+
+// merged is like applied for a merge.
+func (r *restorer) merged(merge *dataset.Merge) {
+	if r.parts[merge.Scratch] == nil {
+		return // the command is a repetition
+	}
+	r.admin.world.stats.Restores++
+
+	displaced := maps.Clone(r.grafted[restoredPath])
+	top, existed := displaced[""]
+	if top.typ == schema.TypeFile {
+		top.mode &^= dataset.RunBits
+		displaced[""] = top
+	}
+
+	// An empty directory is not kept itself.
+	if existed && (top.typ != schema.TypeDir || len(displaced) > 1) {
+		r.admin.world.stats.Replaced++
+		r.grafted[merge.Aside.PathOf(restoredPath, r.owner)] = displaced
+	}
+	r.arrived(merge.Scratch)
+}
+
+// arrived checks that restoredPath has the files of a scratch dataset.
+func (r *restorer) arrived(scratch string) {
+	world := r.admin.world
+	r.grafted[restoredPath] = r.parts[scratch]
+	delete(r.parts, scratch)
+	world.oracle.reference.View(func(tx *volume.Tx) {
+		if inode, status := findInode(tx, restoredPath); status == nfsstatus.OK {
+			r.owner = inode.UID
+		}
+	})
 
 	got, ok := r.admin.list(world.oracle.reference, restoredPath, map[uint64]listedFile{})
 	if !ok || !maps.Equal(got, r.grafted[restoredPath]) {

@@ -100,8 +100,6 @@ func (h *Host) locate(
 	return place, key, err
 }
 
-}
-
 // isDue reports whether it is time for a backup, given the time of the previous one.
 func (b *backupJob) isDue(previous time.Time) bool {
 	return untilDue(&b.spec, previous, b.now(), b.zone()) == 0

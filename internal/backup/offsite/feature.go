@@ -23,6 +23,8 @@ import (
 type Plugin struct {
 	Host    *Host
 	Storage Storage
+	// Run calls a function in a goroutine, with a context that ends when the node stops.
+	Run func(func(ctx context.Context))
 }
 
 // Open implements feature.Plugin.
@@ -41,15 +43,20 @@ func (p Plugin) Routes(node *feature.Node) []apiserver.Route {
 		feature.OnLeader(node, api.OpBackups, onJobs((*Jobs).List)),
 		feature.OnLeader(node, api.OpRunBackup, onJobs((*Jobs).Backup)),
 		feature.OnLeader(node, api.OpVerifyBackup, onJobs((*Jobs).Verify)),
-		feature.OnLeader(node, api.OpRestoreBackup, onJobs((*Jobs).Restore)),
 		feature.OnLeader(node, api.OpMirror, onJobs((*Jobs).Mirror)),
 		feature.OnLeader(node, peerapi.OpOfferBackupKey, onJobs((*Jobs).offerKey)),
 		feature.OnLeader(node, peerapi.OpConfirmBackupKey, onJobs((*Jobs).confirmKey)),
 		apiserver.Handle(api.OpChangeRepositoryKey, manual.changeKey),
 		apiserver.HandleNamed(api.OpBackUpCopy, manual.backUp),
-		apiserver.HandleNamed(api.OpTakeOver, manual.takeOver),
 		apiserver.Handle(peerapi.OpCheckRepository, Repositories{Host: p.Host, Node: node}.checkHere),
 	}
+
+	spawn := func(work func(context.Context)) bool {
+		p.Run(work)
+		return true
+	}
+	restores := restoreRoutes{node: node, manual: manual, takeOvers: &tracker{spawn: spawn}}
+	own = append(own, restores.routes()...)
 
 	find := func(name string) (*Jobs, error) { return jobsForMirror(node, name) }
 	return append(own, mirrorRoutes(find)...)
@@ -229,6 +236,11 @@ func (o openVolume) GivesWay(path string) (bool, error) {
 // CheckVacant implements Volume.
 func (o openVolume) CheckVacant(path string) error {
 	return o.replica.Use(o.ctx, func(context.Context) error { return o.replica.Volume.CheckVacant(path) })
+}
+
+// RestoreRecords implements Volume.
+func (o openVolume) RestoreRecords() ([]byte, error) {
+	return whileOpen(o, o.replica.Volume.RestoreRecords)
 }
 
 // Browse implements Volume.

@@ -2,6 +2,7 @@ package offsite
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"path"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
@@ -21,7 +23,19 @@ type step struct {
 	place dataset.Place
 	// parent is set if the graft is that of a missing directory above the files.
 	parent *snapdiff.FileAttr
+	// merges means that there is no graft, because the files are merged with the existing path.
+	merges bool
 }
+
+// mayMerge reports whether an existing path is to be restored in place. What is left of a damaged
+// backup never displaces anything.
+func (r *fileRestore) mayMerge() bool {
+	inPlace := r.request.Replace || r.request.Only != ""
+	return inPlace && r.result.Complete && r.jobs.Volume.Version() >= clusterversion.RestoresInPlace
+}
+
+// today returns the date for the names of files that are set aside.
+func (r *fileRestore) today() string { return r.jobs.now().In(r.jobs.zone()).Format(time.DateOnly) }
 
 // checkExport checks that the exports allow the path to be restored.
 func (r *fileRestore) checkExport(view *browse.View) error {
@@ -29,14 +43,22 @@ func (r *fileRestore) checkExport(view *browse.View) error {
 	switch {
 	case view.Dataset.Mirror:
 		return conflict("%s is a read-only mirror: restore the file on the writable side", view.Dataset.Path)
-	case inner == r.at.path:
-		return conflict("%s is a whole export: restore what is in it, or use `holdfast snapshot rollback` or "+
-			"`holdfast backup restore`", inner)
-	case inner != "":
-		// An old copy could have that export's files, and would show them to other clients.
-		return conflict("%q contains the export %s: restore its other entries one by one", r.at.path, inner)
+	case inner == "" || r.mayMerge():
+		return nil
+	case !r.result.Complete:
+		return conflict("the backup is damaged, and %q is or contains an export: choose another backup, or "+
+			"restore what is intact to a new path with `holdfast backup restore`", r.at.path)
 	}
-	return nil
+
+	// A copy could have that export's files, and would show them to other clients.
+	advice := "restore it in place, with --replace or --only"
+	if r.jobs.Volume.Version() < clusterversion.RestoresInPlace {
+		advice = "restore its entries one by one, or finalize the upgrade"
+	}
+	if inner == r.at.path {
+		return conflict("%s is a whole export: %s", inner, advice)
+	}
+	return conflict("%q contains the export %s: %s", r.at.path, inner, advice)
 }
 
 // plan is planIn for the files as they are now.
@@ -62,11 +84,21 @@ func (r *fileRestore) planIn(view *browse.View) (step, error) {
 	r.result.Warnings = []string{}
 	present := view.Trail(r.at.path, view.Present)
 	parents := present[:min(len(present), len(r.at.names))]
-	if err := r.checkParents(parents); err != nil {
-		return step{}, err
+	r.result.Kind = describeFile(r.at.path, r.at.end(r.former)).Kind
+	isTop := len(r.at.names) == 0
+	if !isTop {
+		if err := r.checkParents(parents); err != nil {
+			return step{}, err
+		}
 	}
 
-	place, err := r.chooseNames(view, r.at.end(present))
+	current := r.at.end(present)
+	r.willMerge = (isTop || current != nil) && r.mayMerge()
+	if r.willMerge {
+		return r.planMerge(parents, current), nil
+	}
+
+	place, err := r.chooseNames(view, current)
 	if err != nil {
 		return step{}, err
 	}
@@ -79,6 +111,27 @@ func (r *fileRestore) planIn(view *browse.View) (step, error) {
 		return step{place: place, parent: &r.former[depth]}, nil
 	}
 	return step{place: place}, nil
+}
+
+// planMerge is the end of planIn for a path that is restored in place.
+func (r *fileRestore) planMerge(parents []snapdiff.FileAttr, current *snapdiff.FileAttr) step {
+	r.result.Path = api.QuotePath(r.at.path)
+	if r.request.Only != api.OnlyMissing {
+		r.result.Kept = path.Join(r.at.asideTop(), dataset.AsidePrefix+r.today()+"-*")
+		r.warnOfPermissions(current)
+	}
+
+	next := step{merges: true}
+	if len(parents) > 0 {
+		next.place.Dir = parents[len(parents)-1].Ino
+	}
+	return next
+}
+
+func (r *fileRestore) warnOfPermissions(current *snapdiff.FileAttr) {
+	if current != nil && admitsMore(r.at.end(r.former), current) {
+		r.warnf("this version has its old permissions, which may admit more users than the present ones")
+	}
 }
 
 // checkParents compares the existing directories above the path with the former ones. A file is
@@ -126,27 +179,30 @@ func admitsMore(file, other *snapdiff.FileAttr) bool {
 // file that has the path now, or nil.
 func (r *fileRestore) chooseNames(view *browse.View, current *snapdiff.FileAttr) (place dataset.Place, err error) {
 	const stamp = "2006-01-02_1504" // as in the names of scheduled snapshots
+	taken := r.taken.In(r.jobs.zone()).Format(stamp)
 	restored := r.at.end(r.former)
 	target := r.at.path
 	kept := ""
 
 	switch {
 	case !r.result.Complete:
-		target, err = freePath(view, r.at.path, restored, "damaged-"+r.taken.UTC().Format(stamp))
+		target, err = freePath(view, r.at.path, restored, "damaged-"+taken)
 		r.warnf("the backup is damaged, so %q is incomplete, and its lost data reads as zeros", target)
 	case r.request.Beside:
-		target, err = freePath(view, r.at.path, restored, "restored-"+r.taken.UTC().Format(stamp))
+		target, err = freePath(view, r.at.path, restored, "restored-"+taken)
 	case current != nil && r.request.Replace:
-		kept, err = freePath(view, r.at.path, current, "replaced-"+time.Now().UTC().Format(time.DateOnly))
-		place.Aside = []byte(path.Base(kept))
+		// Until the upgrade is final, a rename is all that can be done.
+		label := "replaced-" + r.today() + "-" + strings.ToLower(rand.Text()[:12]) + dataset.AsideSuffix
+		place.Aside = []byte(labeledName("."+path.Base(target), label, false /* regular */))
+		kept = path.Join(path.Dir(target), string(place.Aside))
+		r.warnf("the upgrade is not final, so the present one is only renamed: it keeps its mode, and if it is " +
+			"a directory, its mounts follow it and must be made again")
 	case current != nil:
-		err = conflict("%q exists: restore it under a new name with --beside, or use --replace, "+
-			"which keeps the present one under a new name", r.at.path)
+		err = conflict("%q exists: restore it under a new name with --beside, or in place with --replace, "+
+			"--only missing or --only changed, which keep what they displace", r.at.path)
 	}
 
-	if current != nil && admitsMore(restored, current) {
-		r.warnf("this version has its old permissions, which may admit more users than the present ones")
-	}
+	r.warnOfPermissions(current)
 	r.result.Path = api.QuotePath(target)
 	r.result.Kept = api.QuotePath(kept)
 	place.Path = []byte(target)

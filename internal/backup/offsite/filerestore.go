@@ -31,8 +31,8 @@ const (
 //
 //   - The files are put together in a scratch dataset, which no client can reach: by a clone for a
 //     snapshot, and by a transfer for a backup.
-//   - One log entry gives them their name, and another name to what they replace. Before that, the
-//     export gains only the missing directories above them.
+//   - If their name is free, one log entry gives it to them. Before that, the export gains only the
+//     missing directories above them. Otherwise they are merged with what is there; see merge.
 //   - They go only to the directory that has the same path as the one that they came from.
 type fileRestore struct {
 	jobs    fileJobs
@@ -45,6 +45,10 @@ type fileRestore struct {
 	former []snapdiff.FileAttr
 	// mayBeDone means that the last entry was proposed, and its outcome is unknown.
 	mayBeDone bool
+	// willMerge is step.merges in the latest plan.
+	willMerge bool
+	// isPartial means that a merge may have changed some of the files.
+	isPartial bool
 }
 
 // RestoreFile restores a file or a directory. After ErrInterrupted, it has not been restored, and
@@ -52,8 +56,8 @@ type fileRestore struct {
 func (js fileJobs) RestoreFile(
 	ctx context.Context, request api.FileRestoreRequest, say func(string),
 ) (api.RestoredFile, error) {
-	if request.Beside && request.Replace {
-		return api.RestoredFile{}, cause.Errorf(cause.Invalid, "specify either beside or replace")
+	if err := checkPlacement(&request); err != nil {
+		return api.RestoredFile{}, err
 	}
 	if err := checkFileSource(request.FileSource); err != nil {
 		return api.RestoredFile{}, err
@@ -61,6 +65,10 @@ func (js fileJobs) RestoreFile(
 	if js.Volume.Version() < clusterversion.FileRestores {
 		return api.RestoredFile{}, conflict("restoring a file needs cluster version %d: finalize the upgrade, "+
 			"or use .snapshot or `holdfast backup restore --path`", clusterversion.FileRestores)
+	}
+	if request.Only != "" && js.Volume.Version() < clusterversion.RestoresInPlace {
+		return api.RestoredFile{}, conflict("restoring only missing or changed files needs cluster version %d: "+
+			"finalize the upgrade, or use --beside", clusterversion.RestoresInPlace)
 	}
 
 	restore := &fileRestore{jobs: js, request: request}
@@ -72,10 +80,37 @@ func (js fileJobs) RestoreFile(
 	case restore.mayBeDone:
 		err = cause.Errorf(cause.Unavailable, "the volume's leader has changed, so it is not known whether %q was "+
 			"restored: list its directory before you repeat the command", restore.at.path)
+	case err != nil && restore.isPartial:
+		err = restore.errPartial(err)
 	case errors.Is(err, cause.Unavailable):
 		err = ErrInterrupted
 	}
 	return restore.result, err
+}
+
+// checkPlacement checks the options that say where the files go.
+func checkPlacement(request *api.FileRestoreRequest) error {
+	only := request.Only != ""
+	switch {
+	case only && request.Only != api.OnlyMissing && request.Only != api.OnlyChanged:
+		return cause.Errorf(cause.Invalid, "only must be %s or %s", api.OnlyMissing, api.OnlyChanged)
+	case (request.Beside && request.Replace) || (only && (request.Beside || request.Replace)):
+		return cause.Errorf(cause.Invalid, "specify at most one of beside, replace and only")
+	}
+	return nil
+}
+
+// errPartial returns the error for a merge that has stopped halfway.
+func (r *fileRestore) errPartial(err error) error {
+	outcome := fmt.Sprintf("%q may be restored in part: run the restore again to finish it", r.at.path)
+	if r.result.Kept != "" {
+		outcome += fmt.Sprintf(". What it has displaced is in %q", api.UnquotePath(r.result.Kept))
+	}
+
+	if r.jobs.ctx.Err() != nil || errors.Is(err, cause.Unavailable) {
+		return cause.Errorf(cause.Unavailable, "the volume's leader has changed, so %s", outcome)
+	}
+	return fmt.Errorf("%w. %s", err, outcome)
 }
 
 func (r *fileRestore) run(ctx context.Context, say func(string)) (err error) {
@@ -117,6 +152,10 @@ func (r *fileRestore) fromSnapshot(ctx context.Context, say func(string)) error 
 		if _, err := r.planIn(view); err != nil {
 			return err
 		}
+		if r.clonesWholeExport() {
+			amount = snapdiff.Amount{Files: snapshot.Usage.Files, Bytes: snapshot.Usage.Bytes}
+			return nil
+		}
 		amount, err = view.Measure(&browse.File{In: snapshot, Attr: *r.at.end(r.former)})
 		return err
 	})
@@ -124,8 +163,7 @@ func (r *fileRestore) fromSnapshot(ctx context.Context, say func(string)) error 
 		return err
 	}
 
-	return r.execute(ctx, digest("snapshot", snapshot.ID, r.at.path), amount, func(scratch *part) error {
-		say(fmt.Sprintf("restoring %d files", amount.Files))
+	return r.execute(ctx, digest("snapshot", snapshot.ID, r.at.path), amount, say, func(scratch *part) error {
 		clone := &dataset.Clone{
 			Path: r.at.dataset,
 			Name: snapshot.Name,
@@ -133,12 +171,38 @@ func (r *fileRestore) fromSnapshot(ctx context.Context, say func(string)) error 
 			To:   scratch.dataset,
 			ID:   scratch.id,
 		}
+		if r.clonesWholeExport() {
+			clone.Part = 0
+		}
 		if err := r.jobs.command(ctx, dataset.Command{Clone: clone}); err != nil {
 			return err
 		}
-		_, err := r.jobs.awaitSettled(ctx, scratch.dataset)
-		return err
+		return r.awaitClone(ctx, scratch, amount, say)
 	})
+}
+
+// clonesWholeExport reports whether the files are at the top of the scratch dataset, rather than
+// below scratchName.
+func (r *fileRestore) clonesWholeExport() bool {
+	return r.result.Snapshot != "" && len(r.at.names) == 0
+}
+
+// awaitClone reports the progress of a clone until it has ended.
+func (r *fileRestore) awaitClone(ctx context.Context, scratch *part, total snapdiff.Amount, say func(string)) error {
+	err := watch(ctx, r.jobs.Volume, func() (done bool, _ error) {
+		info, err := r.jobs.Volume.Dataset(scratch.dataset)
+		if info.Transfer == nil || info.StallError() != nil {
+			return true, err
+		}
+		say(fmt.Sprintf("reading the snapshot: %d of %d files", min(info.Usage.Files, total.Files), total.Files))
+		return false, nil
+	})
+	if err != nil {
+		return err
+	}
+
+	_, err = r.jobs.awaitSettled(ctx, scratch.dataset)
+	return err
 }
 
 func (r *fileRestore) fromBackup(
@@ -157,7 +221,7 @@ func (r *fileRestore) fromBackup(
 		return err
 	}
 
-	return r.execute(ctx, digest("backup", reader.ID, r.at.path), amount, func(scratch *part) error {
+	return r.execute(ctx, digest("backup", reader.ID, r.at.path), amount, say, func(scratch *part) error {
 		room := maxLosses
 		scratch.source = r.at.selection()
 		scratch.source.As = scratchName
@@ -181,7 +245,9 @@ func (r *fileRestore) fromBackup(
 
 // execute has fill put the files into a scratch dataset, and moves them into place. id is the same
 // when the request is repeated.
-func (r *fileRestore) execute(ctx context.Context, id string, amount snapdiff.Amount, fill func(*part) error) error {
+func (r *fileRestore) execute(
+	ctx context.Context, id string, amount snapdiff.Amount, say func(string), fill func(*part) error,
+) error {
 	r.result.Files = amount.Files
 	r.result.Bytes = amount.Bytes
 	if err := r.checkQuota(); err != nil || r.request.DryRun {
@@ -197,11 +263,12 @@ func (r *fileRestore) execute(ctx context.Context, id string, amount snapdiff.Am
 		if err != nil {
 			return err
 		}
-		return r.moveIntoPlace(ctx, scratch)
+		return r.moveIntoPlace(ctx, scratch, say)
 	})
 }
 
-// checkQuota refuses at once what is certain not to fit. The graft makes the exact check.
+// checkQuota refuses at once what is certain not to fit. The graft makes the exact check. A merge
+// needs room only for the files that differ, and checks each.
 func (r *fileRestore) checkQuota() error {
 	info, err := r.jobs.Volume.Dataset(r.at.dataset)
 	if err != nil {
@@ -209,11 +276,15 @@ func (r *fileRestore) checkQuota() error {
 	}
 
 	after := info.Usage.Plus(exportfs.Usage{Files: r.result.Files, Bytes: r.result.Bytes})
-	if info.Limit.Allows(info.Usage, after) {
+	if info.Limit.Allows(info.Usage, after) || r.willMerge {
 		return nil
 	}
+	return r.errQuota()
+}
+
+func (r *fileRestore) errQuota() error {
 	return cause.Errorf(cause.NoSpace, "the files exceed the quota of %s: raise it with `holdfast quota set`",
-		info.Path).With(cause.Fields{Volume: r.jobs.Spec().Name, Path: info.Path, Limit: cause.LimitQuota})
+		r.at.dataset).With(cause.Fields{Volume: r.jobs.Spec().Name, Path: r.at.dataset, Limit: cause.LimitQuota})
 }
 
 // withScratch calls use with a scratch dataset, and then deletes that. Only the end of the
@@ -227,9 +298,9 @@ func (r *fileRestore) withScratch(id string, use func(scratch *part) error) erro
 	}
 	defer release()
 
-	// A former leader may have moved the files into place, and left the dataset empty.
+	// A former leader may have moved some or all of the files into place.
 	info, err := jobs.Volume.Dataset(scratch.dataset)
-	if err == nil && info.Transfer == nil && !jobs.isReceived(scratch) {
+	if err == nil && info.Transfer == nil && (r.clonesWholeExport() || !jobs.isReceived(scratch)) {
 		jobs.discard(jobs.ctx, scratch)
 	}
 
@@ -242,13 +313,16 @@ func (r *fileRestore) withScratch(id string, use func(scratch *part) error) erro
 
 // moveIntoPlace creates the missing directories, and grafts the files. Each step is planned anew,
 // because clients keep working.
-func (r *fileRestore) moveIntoPlace(ctx context.Context, scratch *part) error {
-	for range r.at.names {
+func (r *fileRestore) moveIntoPlace(ctx context.Context, scratch *part, say func(string)) error {
+	for range max(len(r.at.names), 1) {
 		next, err := r.plan(ctx)
 		if err != nil {
 			return err
 		}
 
+		if next.merges {
+			return r.mergeIntoPlace(ctx, scratch, next.place.Dir, say)
+		}
 		if next.parent == nil {
 			err := r.graft(ctx, scratch, &next.place)
 			leaderChanged := r.jobs.ctx.Err() != nil || errors.Is(err, cause.Unavailable)

@@ -1,6 +1,7 @@
 package offsite
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -79,21 +80,39 @@ func (f fileRoutes) addRemoval(ctx context.Context, volume string, found *api.Fi
 }
 
 func (f fileRoutes) restore(ctx context.Context, r *runner, request api.FileRestoreRequest) (api.RestoredFile, error) {
-	jobs, err := r.servingJobs()
+	jobs, restores, err := r.servingTracker()
 	if err != nil {
 		return api.RestoredFile{}, err
 	}
-	result, err := filesOf(jobs).RestoreFile(ctx, request, ProgressReporter(ctx))
+
+	if request.DryRun {
+		result, err := filesOf(jobs).RestoreFile(ctx, request, ProgressReporter(ctx))
+		if err == nil {
+			f.noteBrowsing(ctx, r, request.Path, "preview its restore from "+result.Title())
+		}
+		return result, Classify(err)
+	}
+
+	work := func(ctx context.Context, self *trackedRestore, say func(string)) (api.RestoredFile, error) {
+		files := fileJobs{Jobs: jobs, beginsMerge: func(source api.FileSource) { restores.noteMerge(self, source) }}
+		pinned := request
+		pinned.FileSource = cmp.Or(self.Merged, request.FileSource)
+		return f.restoreAndNote(ctx, r, files, pinned, say)
+	}
+	record := api.Restore{Volume: r.replica.Name, Kind: api.RestoreOfFile, Path: request.Path}
+	return track(ctx, restores, record, request, work)
+}
+
+// restoreAndNote restores a file or a directory, and records an event.
+func (f fileRoutes) restoreAndNote(
+	ctx context.Context, r *runner, files fileJobs, request api.FileRestoreRequest, say func(string),
+) (api.RestoredFile, error) {
+	result, err := files.RestoreFile(ctx, request, say)
 	if err != nil {
 		return result, Classify(err)
 	}
 
-	if request.DryRun {
-		f.noteBrowsing(ctx, r, request.Path, "preview its restore from "+result.Title())
-		return result, nil
-	}
-
-	// The graft has made the record in the audit log.
+	// The commands have made the records in the audit log.
 	if export := r.replica.Spec().ExportOf(api.UnquotePath(request.Path)); export != nil {
 		text := fmt.Sprintf("files in %s were restored from %s", export.Path, result.Title())
 		if !result.Complete {
@@ -102,7 +121,7 @@ func (f fileRoutes) restore(ctx context.Context, r *runner, request api.FileRest
 		r.noteEvent(ctx, text)
 
 		if result.Files > 1 {
-			filesOf(jobs).awaitCounted(ctx, export.Path)
+			files.awaitCounted(ctx, export.Path)
 		}
 	}
 	return result, nil

@@ -23,7 +23,11 @@ import (
 var errBadCursor = cause.Errorf(cause.Invalid, `"after" must be the value of "next" in the previous page`)
 
 // fileJobs has the operations on single files, during one leadership.
-type fileJobs struct{ *Jobs }
+type fileJobs struct {
+	*Jobs
+	// beginsMerge, if not nil, is told the source of a restore before it changes existing files.
+	beginsMerge func(api.FileSource)
+}
 
 func filesOf(jobs *Jobs) fileJobs { return fileJobs{Jobs: jobs} }
 

@@ -159,12 +159,10 @@ func TestFileRestorePreserves(t *testing.T) {
 
 		request.Path = homeFile
 		request.Replace = true
-		for _, kept := range []string{"/f.replaced-2000-01-01.txt", "/f.replaced-2000-01-01-2.txt"} {
-			old := vol.InodeAt(homeFile)
-			result, err = filesOf(jobs).RestoreFile(t.Context(), request, quiet)
-			if err != nil || api.UnquotePath(result.Kept) != homeDir+kept || vol.InodeAt(homeDir+kept) != old {
-				t.Errorf("replacing: got %+v, %v; want inode %d at %s", result, err, old, kept)
-			}
+		old := vol.InodeAt(homeFile)
+		result, err = filesOf(jobs).RestoreFile(t.Context(), request, quiet)
+		if err != nil || result.Kept != "" || vol.InodeAt(homeFile) != old {
+			t.Errorf("replacing an unchanged file: got %+v, %v; want it left alone", result, err)
 		}
 		vol.wantNoScratch()
 	})

@@ -160,7 +160,7 @@ func guardOf(dir string, spec *config.VolumeSpec) *capacity.Guard {
 
 // takeOver implements api.OpTakeOver.
 func (m *manualBackups) takeOver(
-	ctx context.Context, name string, request api.TakeOverRequest,
+	ctx context.Context, name string, request api.TakeOverRequest, say func(string),
 ) (result api.RestoredBackup, err error) {
 	if err := m.check(&request.Repository); err != nil {
 		return result, err
@@ -181,7 +181,6 @@ func (m *manualBackups) takeOver(
 	}
 
 	caller := apiserver.CallerOf(ctx).Name
-	say := ProgressReporter(ctx)
 	err = m.storage.UseDisk(ctx, &successor.Spec, func(ctx context.Context, disk *datadir.Dir) error {
 		guard := guardOf(disk.Path, &successor.Spec)
 		usage, err := guard.Disk.Usage()

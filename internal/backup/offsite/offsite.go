@@ -60,6 +60,7 @@ type Volume interface {
 	CheckVacant(path string) error
 	Unfilled(path string) (bool, error)
 	GivesWay(path string) (bool, error)
+	RestoreRecords() ([]byte, error)
 	Browse(ctx context.Context, path string, read func(*browse.View) error) error
 	Identity() (volume.Identity, error)
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
@@ -143,6 +144,10 @@ type Jobs struct {
 	reconciliations *wait.Changes
 	// groupMu is held shared while a group of batches is being proposed and applied.
 	groupMu wait.RWMutex
+	// trackerMu guards tracker, which is nil until restoreTracker has loaded it.
+	trackerMu   wait.Mutex
+	tracker     *tracker
+	restoreWork sync.WaitGroup
 	// keyMu is held while a key is offered to a repository, or confirmed, at a caller's request.
 	keyMu wait.Mutex
 	// yields counts the times that the backup jobs' snapshots were given up for their space.
@@ -181,6 +186,8 @@ func (js *Jobs) Run() {
 	daily := time.NewTicker(24 * time.Hour)
 	defer daily.Stop()
 	abandoned := time.After(fileScratchLife)
+	unrepeated := time.After(repeatGrace)
+	defer js.awaitRestores()
 	defer js.reconcile(&config.VolumeSpec{}) // stops all jobs
 
 	var yielding sync.WaitGroup
@@ -213,6 +220,8 @@ func (js *Jobs) Run() {
 		case <-js.ctx.Done():
 		case <-retryDrop:
 		case <-js.changed:
+		case <-unrepeated:
+			js.warn("failed to look for interrupted restores", js.reportInterrupted())
 		case <-abandoned:
 			err := js.dropScratch(fileScratchPrefix)
 			js.warn("failed to delete an abandoned restore", err)

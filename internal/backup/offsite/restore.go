@@ -459,7 +459,8 @@ func adviseOtherPath(err error) error {
 	case errors.Is(err, cause.NotFound):
 		return conflict("%v: create that directory, or restore to another path with --to", err)
 	default:
-		return conflict("%v, and a restore replaces nothing: restore to another path with --to", err)
+		return conflict("%v, and a restore replaces nothing: restore to another path with --to, "+
+			"or into the existing files with `holdfast export file restore`", err)
 	}
 }
 
@@ -599,8 +600,9 @@ func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *p
 	// The scratch dataset stays if a repeated request can continue with it.
 	mustStartOver := errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, cause.NoSpace) ||
 		errors.Is(err, cause.Conflict)
-	if mustStartOver {
-		js.discard(ctx, piece)
+	canceled := err != nil && errors.Is(context.Cause(ctx), errCanceled)
+	if mustStartOver || canceled {
+		js.discard(context.WithoutCancel(ctx), piece)
 	}
 	return err
 }

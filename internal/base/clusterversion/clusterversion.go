@@ -180,3 +180,7 @@ const FormerNodeEvents = release12
 const SharedDatasets = release12
 // OrderedBackups records in a backup where its snapshots stand in the volume's log.
 const OrderedBackups = release12
+
+// RestoresInPlace lets a restore merge files into existing directories, and keeps the records of
+// recent restores in the volume.
+const RestoresInPlace = release12

@@ -34,6 +34,7 @@ type View struct {
 	ctx   context.Context
 	tx    *txn.Tx
 	files *filedata.Files
+	live  *txn.Base // the volume itself, which alone has file data
 }
 
 // File is a file in a snapshot, or in View.Present.
@@ -53,7 +54,7 @@ func Open(ctx context.Context, base *txn.Base, path string, read func(*View) err
 	defer frozen.Close()
 
 	return filedata.Inspect(&frozen.Base, func(tx *txn.Tx, files *filedata.Files) error {
-		view := &View{ctx: ctx, tx: tx, files: files}
+		view := &View{ctx: ctx, tx: tx, files: files, live: base}
 		if err := view.attach(path); err != nil {
 			return err
 		}
@@ -177,7 +178,11 @@ func (v *View) Measure(file *File) (snapdiff.Amount, error) {
 
 // Names returns the names that lead from the dataset's top directory to a path.
 func (v *View) Names(path string) []string {
-	return strings.FieldsFunc(strings.TrimPrefix(path, v.Dataset.Path), func(r rune) bool { return r == '/' })
+	return splitPath(strings.TrimPrefix(path, v.Dataset.Path))
+}
+
+func splitPath(path string) []string {
+	return strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
 }
 
 // compareAge puts older snapshots first. The present of a mirror can have the index of a snapshot,

@@ -1,6 +1,8 @@
 package dataset
 
 import (
+	"encoding/json"
+
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/predecessor"
 )
@@ -24,10 +26,14 @@ type Command struct {
 	BeginTransfer  *BeginTransfer  `json:"beginTransfer,omitempty"`
 	FinishTransfer *FinishTransfer `json:"finishTransfer,omitempty"`
 	Graft          *Graft          `json:"graft,omitempty"`
+	Merge          *Merge          `json:"merge,omitzero"`
 	SetPredecessor *SetPredecessor `json:"setPredecessor,omitempty"`
 	// SetStage ends the grace period (Switched), retires the old handles (Retired), or gives the
 	// clients back unless one has written (Withdrawn).
 	SetStage predecessor.Stage `json:"setStage,omitempty"`
+	// SetRestores replaces the records of recent restores, which the volume only carries from one
+	// leader to the next. It needs clusterversion.RestoresInPlace.
+	SetRestores json.RawMessage `json:"setRestores,omitzero"`
 }
 
 // SetPredecessor records the server whose files are being copied into a new volume.
@@ -166,6 +172,11 @@ func (g *Graft) Destination() string {
 // Replaces reports whether the graft moves a file aside. g may be nil.
 func (g *Graft) Replaces() bool { return g != nil && g.Place != nil && len(g.Place.Aside) > 0 }
 
+// RemovesFiles reports whether the command may take the names of existing files.
+func (c *Command) RemovesFiles() bool {
+	return c.Rollback != nil || c.Destroy != nil || c.Graft.Replaces() || c.Merge.SetsAside()
+}
+
 // Describe returns the path that the command concerns, and what it does to it. The text is empty
 // for a step that only prepares another.
 func (c *Command) Describe() (path, text string) {
@@ -191,6 +202,8 @@ func (c *Command) Describe() (path, text string) {
 		return c.SetMirror.Path, "promote the mirror"
 	case c.BeginTransfer != nil:
 		return c.BeginTransfer.Path, "receive files from elsewhere"
+	case c.Merge != nil:
+		return c.Merge.describe()
 	case c.Graft.Replaces():
 		place := c.Graft.Place
 		return string(place.Path), "restore it from " + place.Source + ", and keep the other as " + string(place.Aside)

@@ -43,6 +43,7 @@ var (
 	KeyUnsealed = []byte("munsealed") // u8: present while blocks may have no checksum
 	KeySecret   = []byte("msecret")   // Secret
 	KeySettings = []byte("msettings") // volume.Settings.Payload
+	KeyRestores = []byte("mrestores") // dataset.Command.SetRestores
 	// KeyHistory has two u64 for each new epoch; see EpochStart.
 	KeyHistory     = []byte("mhistory")
 	KeyWork        = []byte("mwork")        // two JobKeys from which the next EntryWork continues

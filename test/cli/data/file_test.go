@@ -70,7 +70,21 @@ func TestFileCommands(t *testing.T) {
 		site.MustRead(mounted, name, second)
 		site.Must(json.Unmarshal(answer(site, other, "replace", cli.ExitOK, restore...), &replaced))
 		site.MustRead(mounted, name, first)
-		site.MustRead(mounted, filepath.Base(api.UnquotePath(replaced.Kept)), second)
+		kept := api.UnquotePath(replaced.Kept)
+		site.MustRead(site.Mount("4.1", filepath.Dir(kept)), filepath.Base(kept), second)
+
+		site.Must(mounted.Remove(site.Context(), mounted.Root(), "other"))
+		clitest.Mentions(t, file(cli.ExitUsage, "restore", "/data", "--only", "new"), "missing or changed")
+		missing := []string{"/data", "--snapshot", "monday", "--only", "missing"}
+		clitest.Mentions(t, file(cli.ExitOK, "restore", missing...), "1 file", "1 more left alone")
+		clitest.Mentions(t, file(cli.ExitOK, "restore", missing...), "nothing was changed")
+		site.MustRead(mounted, name, first)
+
+		var restores []api.Restore
+		site.Decode(other, &restores, "export", "file", "restores", "main")
+		clitest.Mentions(t, file(cli.ExitOK, "restores"), restores[1].ID, "done", "from snapshot monday")
+		clitest.Mentions(t, file(cli.ExitOK, "restores", restores[1].ID), "restored /data from snapshot monday")
+		clitest.Mentions(t, file(cli.ExitFailed, "restores", restores[1].ID, "--cancel"), "already ended")
 		run(cli.ExitOK, "volume", "check", "main")
 
 		audit := run(cli.ExitOK, "audit", "main", "--op", "admin")

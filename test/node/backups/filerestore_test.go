@@ -16,41 +16,87 @@ import (
 	"holdfast/test/seed"
 )
 
-// TestInterruptedFileRestore loses the caller and then the leader while files are being put
-// together.
-func TestInterruptedFileRestore(t *testing.T) {
+func forEachSource(t *testing.T, test func(t *testing.T, site *restoreSite)) {
 	for name, source := range map[string]api.FileSource{"snapshot": {Snapshot: "old"}, "backup": {Job: "job"}} {
-		nodetest.Subtest(t, name, func(t *testing.T) {
-			site := newRestoreSite(t, source)
-			leader := site.Leader()
-
-			ctx, leave := context.WithCancel(site.Context())
-			defer leave()
-			outcome := site.begin(ctx)
-			leave()
-			site.wantInterrupted(outcome())
-			site.awaitDatasets(1)
-			site.wantNames("d")
-
-			outcome = site.begin(site.Context())
-			site.Kill(leader)
-			site.wantInterrupted(outcome())
-			site.wantNames("d")
-
-			result, err := site.via.API().RestoreFile(site.Context(), "v", site.request)
-			site.Must(err)
-			if all := site.datasets(); len(all) != 1 || all[0].Counting || all[0].Used.Files != 2*restoredFiles+3 {
-				t.Errorf("got the datasets %+v, want only the export, with both directories", all)
-			}
-			kept := path.Base(result.Kept)
-			site.wantNames("d", kept)
-			site.MustRead(site.Mount("3", "/data/d"), "0", site.former)
-			site.MustRead(site.Mount("3", "/data/"+kept), "0", site.present)
-
-			site.Start(leader)
-			site.ExpectEqualReplicas()
-		})
+		nodetest.Subtest(t, name, func(t *testing.T) { test(t, newRestoreSite(t, source)) })
 	}
+}
+
+// TestRestoreOutlivesCaller restores a directory that a client has mounted.
+func TestRestoreOutlivesCaller(t *testing.T) {
+	forEachSource(t, func(t *testing.T, site *restoreSite) {
+		mounts := []nfsclient.Client{site.Mount("3", "/data/d"), site.Mount("4.1", "/data/d")}
+		site.beginAndLeave()
+
+		result := site.awaitState(api.RestoreDone).File
+		if result.Files != 1 || result.SetAside != 1 || result.Unchanged != restoredFiles-1 {
+			t.Errorf("got %+v, want one file exchanged, and the others unchanged", result)
+		}
+		for _, mount := range mounts {
+			site.MustRead(mount, "0", site.former)
+		}
+		site.MustRead(site.Mount("3", result.Kept+"/d"), "0~", site.present)
+
+		site.Kill(site.Leader())
+		site.via = site.Leader()
+		if again := site.awaitState(api.RestoreDone).File; again.Kept != result.Kept {
+			t.Errorf("after a failover: got %+v, want %+v", again, result)
+		}
+	})
+}
+
+// TestInterruptedFileRestore cancels a restore, and then loses the leader during another.
+func TestInterruptedFileRestore(t *testing.T) {
+	forEachSource(t, func(t *testing.T, site *restoreSite) {
+		leader := site.Leader()
+		site.beginAndLeave()
+		cancel := api.CancelRestoreRequest{ID: site.awaitState(api.RestoreRunning).ID}
+		if ended, err := site.via.API().CancelRestore(site.Context(), "v", cancel); ended.State != api.RestoreCanceled {
+			t.Errorf("got %+v, %v; want a canceled restore", ended, err)
+		}
+		site.awaitDatasets(1)
+		site.wantNames("d")
+
+		outcome := site.begin(site.Context())
+		site.Kill(leader)
+		site.wantInterrupted(outcome())
+		site.wantNames("d")
+		site.awaitState(api.RestoreFailed)
+		time.Sleep(time.Minute)
+		site.AwaitEvent("must be run again")
+
+		result, err := site.via.API().RestoreFile(site.Context(), "v", site.request)
+		site.Must(err)
+		const asideFiles = 3 // two directories and the file
+		if all := site.datasets(); len(all) != 1 || all[0].Counting || all[0].Used.Files != restoredFiles+2+asideFiles {
+			t.Errorf("got the datasets %+v, want only the export, with no second copy of unchanged files", all)
+		}
+		site.wantNames(path.Base(result.Kept), "d")
+		site.MustRead(site.Mount("3", "/data/d"), "0", site.former)
+
+		site.Start(leader)
+		site.ExpectEqualReplicas()
+	})
+}
+
+// TestBackupRestoreOutlivesCaller restores a whole export to a new path.
+func TestBackupRestoreOutlivesCaller(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newRestoreSite(t, api.FileSource{})
+		admin := site.via.API()
+		ctx, leave := context.WithCancel(site.Context())
+		defer leave()
+		outcome := wait.Fork(func() error {
+			_, err := admin.RestoreBackup(ctx, "v", api.BackupRestoreRequest{Path: "/data", To: "/data/copy"})
+			return err
+		})
+		site.awaitDatasets(2)
+		leave()
+		site.wantInterrupted(outcome())
+
+		site.awaitState(api.RestoreDone)
+		site.MustRead(site.Mount("3", "/data/copy/d"), "0", site.former)
+	})
 }
 
 // restoredFiles is more than one step of background work handles.
@@ -109,6 +155,27 @@ func (s *restoreSite) begin(ctx context.Context) (outcome func() error) {
 	})
 	s.awaitDatasets(2)
 	return outcome
+}
+
+// beginAndLeave starts the restore, and ends its request.
+func (s *restoreSite) beginAndLeave() {
+	ctx, leave := context.WithCancel(s.Context())
+	defer leave()
+	outcome := s.begin(ctx)
+	leave()
+	s.wantInterrupted(outcome())
+}
+
+// awaitState returns the newest restore once it has a state.
+func (s *restoreSite) awaitState(want string) api.Restore {
+	s.T.Helper()
+	var all []api.Restore
+	var err error
+	nodetest.Await(s.T, func() bool {
+		all, err = s.via.API().Restores(s.Context(), "v")
+		return len(all) > 0 && all[0].State == want
+	}, func() string { return fmt.Sprintf("got the restores %+v, %v; want one that is %s", all, err, want) })
+	return all[0]
 }
 
 func (s *restoreSite) wantInterrupted(err error) {

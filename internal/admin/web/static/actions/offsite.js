@@ -7,6 +7,7 @@ import { bytes, count, list, time } from "../base/format.js";
 import { Copy, Download } from "../parts/parts.js";
 import { editing, inItem, inVolume, modifying, removing } from "./edit.js";
 import { volumeField } from "./exports.js";
+import { restoreProgress } from "./snapshots.js";
 
 /**
  * addingTo returns the properties of an action that adds an item to a list of the chosen volume.
@@ -138,6 +139,7 @@ export const restoreBackup = (volume, job, backup) => ({
     },
   },
   command: ["backup", "restore", volume, job, "--backup", backup],
+  progress: restoreProgress(volume),
   result({ complete, lost, paths, unexported, missing }) {
     if (!complete) {
       throw new Error(

@@ -116,36 +116,64 @@ export const lockSnapshot = (volume, { path, name }) => ({
 export const sourceText = ({ snapshot, job, backup }) =>
   snapshot ? `snapshot ${snapshot}` : `backup ${backup} of job ${job}`;
 
+/** restoreProgress is the `progress` of an action that restores a path. */
+export const restoreProgress = (volume, path) => ({
+  url: op.Restores.of(volume).url(),
+  text: (all) => all.find((restore) => restore.state === "running" && (!path || restore.path === path))?.progress,
+});
+
+export const cancelRestore = ({ volume, id, kind, path }) => ({
+  operation: op.CancelRestore.of(volume),
+  label: "Cancel",
+  about: `restore ${id}`,
+  title: `Cancel the restore of ${path}`,
+  confirm: "Stop it",
+  effect: "what it has restored so far stays. To finish it, start it again",
+  warning: kind === "backup" && "an export that it is filling stays unavailable until then",
+  fixed: { id },
+  command: ["export", "file", "restores", volume, id, "--cancel"],
+  result: ({ state }) => (state === "canceled" ? "the restore was canceled" : "the restore had already ended"),
+});
+
 /** restoreFile restores a file or a directory from a `snapshot`, or from a `backup` of a `job`. */
 export function restoreFile(volume, path, { snapshot, job, backup }) {
   const source = { snapshot, job, backup };
   const name = path.split("/").at(-1);
 
   async function load() {
-    const { current } = await op.FileVersions.of(volume).call({ path });
+    const { current, export: root } = await op.FileVersions.of(volume).call({ path });
     const beside = ["beside", "Beside it, under a new name"];
-    const options = current
-      ? [beside, ["replace", "In its place, and rename the current one"]]
-      : [["", "Where it was"], beside];
+    const intoDirectory = [
+      ["missing", "In its place, but only the missing files"],
+      ["changed", "In its place, but only missing and changed files"],
+      ["replace", "In its place, and set aside changed and newer files"],
+    ];
+    const overFile = [["replace", "In its place, and set aside the current one"]];
+    const inPlace = current?.kind === "directory" ? intoDirectory : overFile;
+    const options = current ? [...(path === root ? [] : [beside]), ...inPlace] : [["", "Where it was"], beside];
     const hint = current
-      ? "A current version exists. Either choice keeps it."
+      ? "A current version exists. No choice deletes any of it."
       : "The name is free, so nothing is replaced.";
-    return {
-      layout: {
-        only: ["place"],
-        fields: { place: { label: "Put it", options, hint, flags: (place) => `--${place}` } },
-      },
-    };
+    const flags = (place) => (isSelection(place) ? `--only=${place}` : `--${place}`);
+    return { layout: { only: ["place"], fields: { place: { label: "Put it", options, hint, flags } } } };
   }
+  const isSelection = (place) => place === "missing" || place === "changed";
+  const displaces = (place) => place === "replace" || place === "changed";
+  const placement = (place) => (isSelection(place) ? { only: place } : place && { [place]: true });
+
   function result(restored) {
     if (!restored.complete) {
       const lost = list(restored.lost?.map((loss) => loss.path) ?? [path]);
       throw new Error(`the backup is damaged, so parts of ${lost} are missing. The rest is in ${restored.path}`);
     }
+    if (restored.skipped) throw new Error(`${count(restored.skipped, "path")} could not be restored`);
+    if (!restored.files && !restored.set_aside) return "it needs nothing from that version, so nothing was changed";
+
+    const keptText = restored.kind === "directory" ? "The displaced files are in" : "What was there is now";
     const amount = `${count(restored.files, "file")}, ${bytes(restored.bytes)}`;
     return [
       html`<p>Restored <${Name} text=${restored.path} /> (${amount}).</p>`,
-      restored.kept && html`<p>What was there is now <${Name} text=${restored.kept} />.</p>`,
+      restored.kept && html`<p>${keptText} <${Name} text=${restored.kept} />.</p>`,
       "a client may take up to a minute to notice. Listing the directory there ends the wait",
     ];
   }
@@ -159,8 +187,8 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
     title: `Restore ${path}`,
     effect: `this copies it from ${sourceText(source)}, with its owner, permissions and times. Clients keep working`,
     warning: ({ place }) =>
-      place === "replace" && "programs that have the current one open keep using it under its new name",
-    destroys: ({ place }) => place === "replace" && nameToType,
+      displaces(place) && "programs that have a displaced file open keep using it under its new name",
+    destroys: ({ place }) => displaces(place) && nameToType,
     command: [
       "export",
       "file",
@@ -169,7 +197,8 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
       path,
       snapshot ? ["--snapshot", snapshot] : ["--job", job, "--backup", backup],
     ],
-    send: ({ place }) => op.RestoreFile.of(volume).call({ path, ...source, ...(place && { [place]: true }) }),
+    send: ({ place }) => op.RestoreFile.of(volume).call({ path, ...source, ...placement(place) }),
+    progress: restoreProgress(volume, path),
     load,
     result,
   };

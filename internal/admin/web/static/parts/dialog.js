@@ -16,6 +16,8 @@
 //   preview     set if a dry run shows the changes first. A harmful one asks for the name in
 //               `subject`
 //   send        a function of the values and { dryRun, before } that replaces the plain call
+//   progress    set if the work outlives the page: the `url` to poll, and `text`, a function from
+//               its response to how far the work has got
 //   result      a function from the response and the values to what is then shown
 //   leadsTo     the address to go to afterward
 //   keepsSecrets  set if a refusal can come after a new secret was first used
@@ -25,7 +27,7 @@
 // of the values before the edit.
 
 import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "../base/lib.js";
-import { op, refresh } from "../base/api.js";
+import { op, refresh, usePoll } from "../base/api.js";
 import { draftOf, fieldOf, flagsOf, newSecrets, valueOf } from "../base/fields.js";
 import { command, duration, list, visible } from "../base/format.js";
 import { useListener } from "../base/route.js";
@@ -108,7 +110,11 @@ const Warnings = ({ of }) => of?.warnings?.map((text) => html`<${Note} tone="war
 
 const Checking = () => html`<p class="note working">Checking… Nothing is changed yet.</p>`;
 
-function Working() {
+function Working({ progress }) {
+  const { data } = usePoll(progress?.url, { every: 1 });
+  const advice = progress
+    ? "It goes on if you close this tab, and is listed under Protection, where you can cancel it."
+    : "Keep this tab open. If you close the dialog, it returns with the result.";
   const [seconds, setSeconds] = useState(0);
   useEffect(() => {
     const start = Date.now();
@@ -117,7 +123,8 @@ function Working() {
   }, []);
   return html`
     <p class="note working">
-      <span>Working… Keep this tab open. If you close the dialog, it returns with the result.</span>
+      <span>Working… ${advice}</span>
+      ${data && html`<span><${Name} text=${progress.text(data) ?? ""} /></span>`}
       <span aria-hidden="true">${seconds > 0 && duration(seconds * 1e9)}</span>
     </p>
   `;
@@ -290,7 +297,7 @@ function Steps({ action, close, onBusy }) {
     <form ref=${element} onSubmit=${submit} onInvalidCapture=${unfold}>
       ${!done && question}
       <div role="status" class="stack">
-        ${busy && html`<${needsReview ? Checking : Working} />`}
+        ${busy && html`<${needsReview ? Checking : Working} progress=${action.progress} />`}
         ${error?.split("\n").map((line) => html`<${Note} tone="bad" text=${line} />`)}
         ${outcome}
         <${Warnings} of=${response} />
@@ -319,8 +326,8 @@ export function Dialog({ action: given, onEnd }) {
     );
   }, []);
 
-  // The node cancels a restore or a check when its request ends, so the browser asks first.
-  useListener(window, "beforeunload", (event) => working.current && event.preventDefault());
+  // The node cancels work such as a check when its request ends, so the browser asks first.
+  useListener(window, "beforeunload", (event) => working.current && !given.progress && event.preventDefault());
 
   function onBusy(busy) {
     working.current = busy;

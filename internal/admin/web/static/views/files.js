@@ -1,15 +1,16 @@
 // The files of an export, its snapshots and its backups, and the versions of one file.
 
-import { html, useEffect, useState } from "../base/lib.js";
+import { html, useContext, useEffect, useState } from "../base/lib.js";
 import { onRequest, op, usePoll } from "../base/api.js";
 import { bytes, time, visible } from "../base/format.js";
 import { here, href, setParameters, useRoute } from "../base/route.js";
 import { Act } from "../parts/dialog.js";
 import { Field } from "../parts/form.js";
-import { Badge, Empty, Name, Note, Polled, Section, useRights } from "../parts/parts.js";
+import { Badge, Cluster, Empty, Name, Note, Polled, Section, useRights } from "../parts/parts.js";
 import { Search, Table } from "../parts/table.js";
 import { restoreFile, sourceText } from "../actions/snapshots.js";
 import { ExportTable, useExports, volumeColumn } from "./exports.js";
+import { Restores } from "./protection.js";
 import { scheduleText } from "./snapshots.js";
 
 const filesAt = (volume, parameters) => href(["volumes", volume, "files"], parameters);
@@ -23,6 +24,7 @@ const notAllowed = html`
 /** ChooseExport is the first step of a restore. */
 export function ChooseExport({ volume }) {
   const may = useRights();
+  const { status } = useContext(Cluster);
   const { job, backup } = useRoute().parameters;
   const poll = useExports(volume?.name);
   if (!may(op.Files)) return notAllowed;
@@ -37,6 +39,7 @@ export function ChooseExport({ volume }) {
   return html`
     <${ExportTable} title="Which export had the file?" poll=${poll} columns=${columns}
       about="You will see its files, including deleted ones that a snapshot still has." />
+    <${Restores} volumes=${volume ? [volume] : (status.volumes ?? [])} />
   `;
 }
 
@@ -152,7 +155,7 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
     ? html`<${Polled} poll=${backups}>${showNone}<//>`
     : html`<${Polled} poll=${poll}>${show}<//>`;
   const title = html`<${Crumbs} volume=${volume.name} path=${path} root=${root} source=${source} />`;
-  const restorable = (snapshot || backup) && poll.data?.parent;
+  const restorable = (snapshot || backup) && poll.data;
   const restore = html`<${Act} label="Restore this directory" action=${restoreFile(volume.name, path, source)} />`;
   return html`
     <${Section} title=${title} tools=${restorable && restore}>

@@ -2,17 +2,18 @@
 
 import { html, useContext } from "../base/lib.js";
 import { op, usePoll } from "../base/api.js";
-import { bytes, duration, list, time } from "../base/format.js";
+import { bytes, count, duration, list, time } from "../base/format.js";
 import { href, useParameter, useRoute } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
 import { Badge, Cluster, ExportLink, Name, Polled, Prose, Section, useRights, useConfig } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
 import * as offsite from "../actions/offsite.js";
-import { scheduleSnapshots, takeSnapshot } from "../actions/snapshots.js";
+import { cancelRestore, scheduleSnapshots, sourceText, takeSnapshot } from "../actions/snapshots.js";
 import { ExportTable, exportColumn, useExports, volumeColumn } from "./exports.js";
 import { scheduleText } from "./snapshots.js";
 
 export function Schedules({ volume }) {
+  const zone = useConfig().data?.spec.time_zone ?? "UTC";
   const schedule = (row) => (row.snapshots ? scheduleText(row) : html`<${Badge} word="no schedule" />`);
   const actionsOf = (row) => [scheduleSnapshots(row.volume, row.path), takeSnapshot(row.volume, row.path)];
   const columns = [
@@ -23,7 +24,7 @@ export function Schedules({ volume }) {
   ];
   return html`
     <${ExportTable} title="Snapshot schedules" poll=${useExports(volume?.name)} columns=${columns}
-      about="Snapshots undo mistakes. Open an export to see the ones that it has."
+      about="Snapshots undo mistakes. Open an export to see the ones that it has. Schedules follow ${zone}."
       tools=${volume && html`<${Act} label="Snapshot all" action=${takeSnapshot(volume.name)} />`} />
   `;
 }
@@ -63,7 +64,52 @@ function useJobs(only, listKey, key) {
   return { volumes, poll: { ...config, data: config.data && volumes.flatMap(jobsOf) } };
 }
 
-function Restores({ volumes }) {
+function restoreCell({ state, progress, error, file, backup }) {
+  const tone = { done: "good", failed: "bad" }[state] ?? "plain";
+  const result = file
+    ? `${count(file.files, "file")} from ${sourceText(file)}`
+    : backup && `from backup ${backup.name}`;
+  return html`
+    <${Badge} word=${state} tone=${tone} />
+    <small><${Name} text=${progress ?? error ?? result ?? ""} /></small>
+    ${file?.kept && html`<small>Displaced files: <${Name} text=${file.kept} /></small>`}
+    ${file?.warnings?.map((warning) => html`<small><${Name} text=${warning} /></small>`)}
+  `;
+}
+
+function RecentRestores({ volume }) {
+  const may = useRights();
+  const { data: rows = [] } = usePoll(op.Restores.of(volume).url(), { every: 3 });
+  if (rows.length === 0) return null;
+
+  const mayCancel = ({ state, kind }) => state === "running" && (kind === "file" || may(op.RestoreBackup));
+  const columns = [
+    { heading: "Path", cell: ({ path }) => html`<${Name} text=${path} />` },
+    { heading: "Started", cell: ({ started, by }) => html`${time(started)}<small><${Name} text=${by} /></small>` },
+    { heading: "State", cell: restoreCell },
+    actionsColumn(
+      ({ id }) => `restore ${id}`,
+      (restore) => [mayCancel(restore) && cancelRestore(restore)],
+    ),
+  ];
+  return html`
+    <${Section} title="Restores in ${volume}">
+      <${Table} label="List of restores in ${volume}" columns=${columns} rows=${rows} id=${({ id }) => id} />
+    <//>
+  `;
+}
+
+/** Each volume takes a request, so among many volumes, only those with a running restore are asked. */
+const maxAskedVolumes = 8;
+
+/** Restores lists the running and recent restores. A user without access to files sees less. */
+export function Restores({ volumes }) {
+  const may = useRights();
+  if (may(op.Restores)) {
+    const asked = volumes.filter(({ restores }) => restores || volumes.length <= maxAskedVolumes);
+    return asked.map(({ name }) => html`<${RecentRestores} key=${name} volume=${name} />`);
+  }
+
   const rows = volumes.flatMap(({ name, restores = [] }) => restores.map((restore) => ({ ...restore, volume: name })));
   const columns = [
     { heading: "From export", cell: (row) => html`<${Name} text=${row.export} />` },
@@ -81,9 +127,11 @@ export function BackupJobs({ volume }) {
   const search = useParameter("find-job");
   const repository = ({ repository }) =>
     html`<${Name} text=${repository.location} /><small>${repository.key_file ? "encrypted" : "not encrypted"}</small>`;
-  const newest = ({ state, every }) => html`
+  const newest = ({ state, every, day_of_month }) => html`
     ${state?.newest ? time(state.newest) : "none known"}
-    <small>every ${every}${state?.locked_until && `, locked until ${time(state.locked_until)}`}</small>
+    <small>
+      every ${day_of_month ? "month" : every}${state?.locked_until && `, locked until ${time(state.locked_until)}`}
+    </small>
   `;
   const actionsOf = (job) =>
     [

@@ -119,8 +119,10 @@ export function Secrets() {
 export function ClusterSettings() {
   const { status } = useContext(Cluster);
   const releases = new Set(status.nodes.map(({ release }) => release).filter(Boolean));
+  const spec = useConfig().data?.spec;
   const facts = [
     ["Name", status.cluster],
+    ["Time zone of schedules", spec && (spec.time_zone ?? "UTC")],
     ["Release", list([...releases])],
     ["Cluster version", `${status.cluster_version}${status.upgrade ? ", with an upgrade that is not final" : ""}`],
     ["Keys expire", status.authority?.expires && time(status.authority.expires)],

@@ -19,7 +19,8 @@ import {
 /** scheduleText describes an export's snapshot schedule. */
 export function scheduleText({ snapshots = {} }) {
   const { locked_until, ...kept } = snapshots;
-  const periods = Object.entries(kept).map(([period, amount]) => `${amount} ${period}`);
+  const named = (period) => (period === "frequent" ? "every 15 minutes" : period);
+  const periods = Object.entries(kept).map(([period, amount]) => `${amount} ${named(period)}`);
   return [...periods, locked_until && `locked until ${locked_until}`].filter(Boolean).join(", ") || "no schedule";
 }
 

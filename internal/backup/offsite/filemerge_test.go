@@ -1,0 +1,432 @@
+package offsite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/browse"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
+)
+
+// tree describes files by their relative paths, as "MODE OWNER CONTENT". A directory has the
+// content "/", and a symbolic link "@TARGET". "=PATH" alone is a hard link to an earlier path.
+type tree map[string]string
+
+// padding puts the data of the files into blocks, which a clone shares.
+var padding = strings.Repeat(".", 5000)
+
+// grow puts a tree at a path, in place of any directory there. Its top has the path ".".
+func (v *testVolume) grow(top string, files tree) {
+	ids := map[string]schema.FileID{}
+	var changes []snapdiff.Change
+	for i, name := range slices.Sorted(maps.Keys(files)) {
+		id := schema.FileID(2 + i)
+		if other, isLink := strings.CutPrefix(files[name], "="); isLink {
+			changes = append(changes, linkChange(ids[path.Dir(name)], path.Base(name), ids[other]))
+			continue
+		}
+
+		var content string
+		attr := snapdiff.FileAttr{Type: schema.TypeDir}
+		_, err := fmt.Sscanf(files[name], "%o %d %s", &attr.Mode, &attr.UID, &content)
+		check(v.t, err)
+		if target, isSymlink := strings.CutPrefix(content, "@"); isSymlink {
+			attr.Type, attr.Target, attr.Size = schema.TypeSymlink, target, uint64(len(target))
+		} else if content != "/" {
+			attr.Type, attr.Size = schema.TypeFile, uint64(len(padding+content))
+		}
+
+		link := linkChange(ids[path.Dir(name)], path.Base(name), id)
+		if name == "." {
+			link = linkChange(schema.RootID, "top", id)
+		}
+		ids[name] = id
+		changes = append(changes, inodeChange(id, attr), link)
+		if attr.Type == schema.TypeFile {
+			data := []byte(padding + content)
+			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: data})
+		}
+	}
+
+	v.receive("/grown", changes...)
+	if v.InodeAt(top) != 0 {
+		v.destroy(top)
+	}
+	v.do(dataset.Command{Graft: &dataset.Graft{Path: "/grown", Name: "top", To: top}})
+	v.destroy("/grown")
+}
+
+// treeAt is the inverse of grow, but shows hard links like other files.
+func (v *testVolume) treeAt(top string) tree {
+	files := tree{}
+	var walk func(view *browse.View, name string, inode *schema.Inode)
+	walk = func(view *browse.View, name string, inode *schema.Inode) {
+		content := "@" + inode.Target
+		switch inode.Type {
+		case schema.TypeDir:
+			content = "/"
+			for childName, child := range view.Children(inode) {
+				walk(view, path.Join(name, childName), child)
+			}
+		case schema.TypeFile:
+			data := make([]byte, inode.Size)
+			v.View(func(tx *volume.Tx) { _, _, _ = tx.Files.Read(inode, 0, data) })
+			content = strings.TrimLeft(string(data), ".")
+		}
+		files[name] = fmt.Sprintf("%o %d %s", inode.Mode, inode.UID, content)
+	}
+
+	check(v.t, v.Browse(v.t.Context(), top, func(view *browse.View) error {
+		walk(view, ".", view.Inode(top))
+		return nil
+	}))
+	return files
+}
+
+var asideDirPattern = regexp.MustCompile(`^\.replaced-2000-01-01-[0-9a-f]{16}`)
+
+// setAside returns the files other than directories that have been set aside in /a. It checks that
+// only their owners can reach them.
+func (v *testVolume) setAside() tree {
+	v.t.Helper()
+	all := v.treeAt("/a")
+	files := tree{}
+	for name, file := range all {
+		top := asideDirPattern.FindString(name)
+		if top == "" || strings.HasSuffix(file, " /") {
+			continue
+		}
+
+		if want := "700 " + strings.Fields(file)[1] + " /"; all[top] != want {
+			v.t.Errorf("%s is in a directory %q, want %q", name, all[top], want)
+		}
+		files[strings.TrimPrefix(name, top+"/")] = file
+	}
+	return files
+}
+
+func wantTree(t *testing.T, what string, got, want tree) {
+	t.Helper()
+	if !maps.Equal(got, want) {
+		t.Errorf("%s:\n got %q\nwant %q", what, got, want)
+	}
+}
+
+// newSite returns a volume whose directory /a/d was former at a snapshot and a backup.
+func newSite(t *testing.T, former, present tree) (*testVolume, *Jobs) {
+	vol := newTestVolume(t, "/a")
+	vol.grow("/a/d", former)
+	vol.takeSnapshot("s", "/a")
+	vol.addJob()
+	jobs, _ := vol.lead()
+	vol.grow("/a/d", present)
+	return vol, jobs
+}
+
+func mustRestore(t *testing.T, jobs *Jobs, request api.FileRestoreRequest) api.RestoredFile {
+	t.Helper()
+	result, err := filesOf(jobs).RestoreFile(t.Context(), request, quiet)
+	check(t, errors.Join(err, result.Err()))
+	return result
+}
+
+var (
+	goodSite = tree{
+		".": "755 7 /", "same": "644 7 same", "index.php": "644 7 good", "gone": "644 7 gone",
+		"sub": "750 7 /", "sub/tool": "4755 0 good", "lost": "700 8 /", "lost/f": "644 8 lost",
+	}
+	// The changed files have their old sizes and times.
+	hackedSite = tree{
+		".": "755 7 /", "same": "644 7 same", "index.php": "644 7 evil", "shell.php": "755 9 evil",
+		"sub": "777 7 /", "sub/tool": "4755 0 evil", "new": "755 9 /", "new/a": "6755 8 evil", "new/b": "=new/a",
+	}
+)
+
+func TestRestoreInPlace(t *testing.T) {
+	withMissing := maps.Clone(goodSite)
+	maps.Copy(withMissing, hackedSite)
+	withMissing["new/b"] = withMissing["new/a"]
+	withChanged := maps.Clone(withMissing)
+	maps.Copy(withChanged, goodSite)
+	changedAside := tree{"d/index.php~": "644 7 evil", "d/sub/tool~": "644 0 evil"}
+	allAside := tree{"d/shell.php~": "644 9 evil", "d/new/a~": "644 8 evil", "d/new/b~": "644 8 evil"}
+	maps.Copy(allAside, changedAside)
+
+	for _, tc := range []struct {
+		request     api.FileRestoreRequest
+		want, aside tree
+	}{
+		{api.FileRestoreRequest{Path: "/a/d", Only: api.OnlyChanged}, withChanged, changedAside},
+		{api.FileRestoreRequest{Path: "/a/d", Replace: true}, goodSite, allAside},
+		{api.FileRestoreRequest{Path: "/a", Replace: true}, goodSite, allAside},
+		{api.FileRestoreRequest{Path: "/a", Only: api.OnlyMissing}, withMissing, tree{}},
+	} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			present := maps.Clone(hackedSite)
+			if tc.request.Only == api.OnlyMissing {
+				present["sub"] = "750 7 /" // an open one would be refused
+				tc.want["sub"] = present["sub"]
+			}
+			vol, jobs := newSite(t, goodSite, present)
+			kept := map[string]schema.Ino{}
+			for _, file := range []string{"/a/d", "/a/d/sub", "/a/d/same"} {
+				kept[file] = vol.InodeAt(file)
+			}
+
+			tc.request.FileSource = source
+			mustRestore(t, jobs, tc.request)
+			wantTree(t, fmt.Sprintf("%+v", tc.request), vol.treeAt("/a/d"), tc.want)
+			wantTree(t, "set aside", vol.setAside(), tc.aside)
+			for file, ino := range kept {
+				if got := vol.InodeAt(file); got != ino {
+					t.Errorf("%s has inode %d, want still %d", file, got, ino)
+				}
+			}
+
+			if again := mustRestore(t, jobs, tc.request); again.Files+again.SetAside != 0 || again.Kept != "" {
+				t.Errorf("the same restore again: got %+v, want no change", again)
+			}
+			wantTree(t, "set aside after that", vol.setAside(), tc.aside)
+			vol.wantNoScratch()
+		})
+	}
+}
+
+func TestRestoreInPlaceWithHardLinks(t *testing.T) {
+	former := tree{".": "755 7 /", "a": "644 7 twin", "b": "=a", "c": "=a", "x": "4755 7 prog", "y": "644 7 good"}
+	present := tree{".": "755 7 /", "b": "644 7 twin", "x": "4755 7 prog", "y": "=x"}
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		vol, jobs := newSite(t, former, present)
+		twin := vol.InodeAt("/a/d/b")
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a/d", FileSource: source, Replace: true})
+
+		if a, c := vol.InodeAt("/a/d/a"), vol.InodeAt("/a/d/c"); a != twin || c != twin {
+			t.Errorf("the missing links have the inodes %d and %d, want that of the remaining one, %d", a, c, twin)
+		}
+		if got := vol.treeAt("/a/d")["x"]; got != former["x"] {
+			t.Errorf("a program whose other name was set aside: got %q, want %q", got, former["x"])
+		}
+		wantTree(t, "set aside", vol.setAside(), tree{"d/y~": "4755 7 prog"})
+		vol.wantNoScratch()
+	})
+}
+
+// TestRestoreInPlaceAgainstTraps has user 666 put other things where two directories were.
+func TestRestoreInPlaceAgainstTraps(t *testing.T) {
+	former := tree{
+		".": "777 0 /", "ann": "700 7 /", "ann/secret": "644 7 secret", "own": "755 666 /",
+		"link": "700 7 /", "link/secret": "644 7 secret",
+	}
+	present := tree{
+		".": "777 0 /", "ann": "777 666 /", "ann/bait": "644 666 bait", "link": "777 666 @ann",
+		"own": "700 8 /", "own/secret": "644 8 secret", // the directory of user 8, renamed
+	}
+
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		vol, jobs := newSite(t, former, present)
+		request := api.FileRestoreRequest{Path: "/a/d", FileSource: source, Only: api.OnlyMissing}
+		result, err := filesOf(jobs).RestoreFile(t.Context(), request, quiet)
+		if err != nil || result.Skipped < 2 || result.Err() == nil {
+			t.Errorf("only missing files: got %+v, %v; want the two traps skipped", result, err)
+		}
+		wantTree(t, "only missing files", vol.treeAt("/a/d"), present)
+
+		request.Only = api.OnlyChanged
+		mustRestore(t, jobs, request)
+		wantTree(t, "changed files", vol.treeAt("/a/d"), former)
+		wantTree(t, "set aside", vol.setAside(), tree{
+			"d/ann/bait~": "644 666 bait", "d/link~": "777 666 @ann", "d/own/secret~": "644 8 secret",
+		})
+	})
+}
+
+// TestRestoreInPlaceWhileSwapped replaces a directory after the restore has looked at it.
+func TestRestoreInPlaceWhileSwapped(t *testing.T) {
+	former := tree{".": "777 0 /", "ann": "700 7 /", "ann/secret": "644 7 secret", "other": "644 7 other"}
+	for _, trap := range []tree{{".": "777 666 /"}, {".": "777 666 @/a"}} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			vol, jobs := newSite(t, former, tree{".": "777 0 /", "ann": "700 7 /"})
+			swap := func(progress string) {
+				if strings.HasPrefix(progress, "putting") {
+					vol.grow("/a/d/ann", trap)
+				}
+			}
+
+			request := api.FileRestoreRequest{Path: "/a/d", FileSource: source, Replace: true}
+			result, err := filesOf(jobs).RestoreFile(t.Context(), request, swap)
+			if err != nil || result.Skipped != 1 {
+				t.Errorf("got %+v, %v; want one path skipped", result, err)
+			}
+			wantTree(t, "the export", vol.treeAt("/a"), tree{
+				".": "755 0 /", "d": "777 0 /", "d/ann": trap["."], "d/other": former["other"],
+			})
+		})
+	}
+}
+
+// TestRestoreInPlaceAcrossLeaders ends the leadership during each entry in turn.
+func TestRestoreInPlaceAcrossLeaders(t *testing.T) {
+	for _, top := range []string{"/a", "/a/d"} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			for entries, finished := 0, false; !finished; entries++ {
+				vol := newTestVolume(t, "/a")
+				vol.grow("/a/d", goodSite)
+				vol.takeSnapshot("s", "/a")
+				vol.addJob()
+				jobs, stop := vol.lead()
+				if source.Backup != "" {
+					source.Backup = names(t, jobs)[0]
+				}
+				vol.grow("/a/d", hackedSite)
+
+				vol.commit = time.Second
+				request := api.FileRestoreRequest{Path: top, FileSource: source, Replace: true}
+				outcome := wait.Fork(func() error {
+					_, err := filesOf(jobs).RestoreFile(t.Context(), request, quiet)
+					return err
+				})
+				time.Sleep(time.Duration(entries)*vol.commit + vol.commit/2)
+				stop()
+				finished = outcome() == nil
+				time.Sleep(2 * vol.commit)
+
+				jobs, stop = vol.lead()
+				mustRestore(t, jobs, request)
+				stop()
+				wantTree(t, fmt.Sprint("during entry ", entries), vol.treeAt("/a/d"), goodSite)
+				if aside := vol.setAside(); len(aside) != 5 {
+					t.Errorf("during entry %d: %q were set aside, want the 5 bad files", entries, aside)
+				}
+				vol.wantNoScratch()
+			}
+		})
+	}
+}
+
+func TestRestoreInPlaceNeedsRoomOnlyForTheDifference(t *testing.T) {
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		present := maps.Clone(goodSite)
+		delete(present, "gone")
+		vol, jobs := newSite(t, goodSite, present)
+		info, err := vol.Dataset("/a")
+		check(t, err)
+		allow := func(files uint64) {
+			limit := exportfs.Usage{Files: info.Usage.Files + files}
+			vol.setExports(schema.ExportSpec{Path: "/a", Quota: exportfs.Quota{Total: limit}})
+		}
+
+		request := api.FileRestoreRequest{Path: "/a/d", FileSource: source, Replace: true}
+		allow(0)
+		wantNoRestore(t, jobs, request, cause.NoSpace, "quota")
+		allow(1)
+		mustRestore(t, jobs, request)
+		wantTree(t, "the directory", vol.treeAt("/a/d"), goodSite)
+	})
+}
+
+func TestRestoreInPlaceLeavesNestedExports(t *testing.T) {
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		vol := newTestVolume(t, "/", "/inner")
+		vol.grow("/d", goodSite)
+		vol.takeSnapshot("s", "/")
+		vol.addJob()
+		jobs, _ := vol.lead()
+		vol.destroy("/d")
+		vol.grow("/inner/new", goodSite)
+
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/", FileSource: source, Replace: true})
+		wantTree(t, "the restored directory", vol.treeAt("/d"), goodSite)
+		wantTree(t, "the nested export", vol.treeAt("/inner/new"), goodSite)
+		vol.wantNoScratch()
+	})
+}
+
+// TestReplaceBeforeUpgradeIsFinal may use no command that release 1.1 lacks.
+func TestReplaceBeforeUpgradeIsFinal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newOldVolume(t, "/a")
+		vol.apply(volume.EntryVersion, volume.VersionPayload(clusterversion.FileRestores, schema.Secret{1}))
+		vol.grow("/a/d", goodSite)
+		vol.takeSnapshot("s", "/a")
+		jobs, _ := vol.lead()
+
+		request := api.FileRestoreRequest{Path: "/a/d/index.php", FileSource: api.FileSource{Snapshot: "s"}}
+		request.Only = api.OnlyChanged
+		wantNoRestore(t, jobs, request, cause.Conflict, "finalize")
+
+		request.Only = ""
+		request.Replace = true
+		kept := mustRestore(t, jobs, request).Kept
+		if !regexp.MustCompile(`^/a/d/\.index\.php\.replaced-2000-01-01-\w{12}~$`).MatchString(kept) {
+			t.Errorf("the file was kept as %s, want a hidden and random name", kept)
+		}
+
+		jobs.storeRestores([]byte("[]"))
+		if records, err := vol.RestoreRecords(); records != nil || err != nil {
+			t.Errorf("got the records %q, %v; want none", records, err)
+		}
+	})
+}
+
+// TestTrackerAcrossLeaders has a restore that has begun to merge when the leadership ends.
+func TestTrackerAcrossLeaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newTestVolume(t, "/a")
+		source := api.FileSource{Snapshot: "first"}
+		record := api.Restore{Volume: "v", Kind: api.RestoreOfFile}
+		lead := func() (*tracker, func()) {
+			jobs, stop := vol.lead()
+			restores, err := jobs.restoreTracker()
+			check(t, err)
+			return restores, stop
+		}
+
+		restores, stop := lead()
+		starts := 0
+		hang := func(ctx context.Context, self *trackedRestore, _ func(string)) (api.RestoredFile, error) {
+			starts++
+			restores.noteMerge(self, source)
+			<-ctx.Done()
+			return api.RestoredFile{}, ctx.Err()
+		}
+		for range 2 {
+			ctx, leave := context.WithTimeout(t.Context(), time.Minute)
+			_, _ = track(ctx, restores, record, "request", hang)
+			leave()
+		}
+		stop()
+		if starts != 1 {
+			t.Errorf("two equal requests have started %d restores, want 1", starts)
+		}
+
+		restores, _ = lead()
+		if all := restores.list("v"); len(all) != 1 || all[0].State != api.RestoreFailed {
+			t.Errorf("the next leader has %+v, want one failed restore", all)
+		}
+		for _, want := range []api.FileSource{source, {}} {
+			finish := func(_ context.Context, self *trackedRestore, _ func(string)) (api.RestoredFile, error) {
+				return api.RestoredFile{FileSource: self.Merged, BackupLosses: api.BackupLosses{Complete: true}}, nil
+			}
+			if got, err := track(t.Context(), restores, record, "request", finish); got.FileSource != want {
+				t.Errorf("a repetition: got the source %+v, %v; want %+v", got.FileSource, err, want)
+			}
+		}
+	})
+}
