@@ -93,6 +93,8 @@ func (s *State) CheckSettings(cmd *Command) error {
 		volumes = append(volumes, cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:
 		volumes = append(volumes, cmd.SetVolume.Spec)
+	case cmd.SetExport != nil && cmd.SetExport.Export != nil:
+		volumes = append(volumes, config.VolumeSpec{Name: cmd.SetExport.Volume, Exports: cmd.exports()})
 	case cmd.SetGroup != nil:
 		groups = append(groups, cmd.SetGroup.Spec)
 	case cmd.ApplySpec != nil:

@@ -90,6 +90,10 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 
 	if set.Add {
 		set.Export.InheritAudit(volume.Spec.ExportOf(set.Path))
+	} else if set.Export != nil {
+		sent := config.VolumeSpec{Exports: []config.Export{*set.Export}}
+		keepUnknownSettings(ctx, &sent, &volume.Spec)
+		*set.Export = sent.Exports[0]
 	}
 	if err := w.checkExport(ctx, &volume.Spec, set); err != nil {
 		return api.Change{}, err

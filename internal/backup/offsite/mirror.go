@@ -181,7 +181,8 @@ func (m *mirrorJob) sendNew(ctx context.Context, other *peer, base string) error
 		return err
 	}
 
-	now := time.Now()
+	began := time.Now()
+	now := m.now()
 	next := schema.SnapshotSpec{
 		Name:  mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"),
 		ID:    m.ownIDPrefix() + rand.Text(),
@@ -196,7 +197,7 @@ func (m *mirrorJob) sendNew(ctx context.Context, other *peer, base string) error
 	if err := m.transfer(ctx, other, base, next); err != nil {
 		return err
 	}
-	m.nextTransferAt = now.Add(m.spec.Interval())
+	m.nextTransferAt = began.Add(m.spec.Interval())
 	return nil
 }
 

@@ -56,8 +56,8 @@ type testVolume struct {
 	unreadable string
 	// contended puts another entry before each, as a client that writes would.
 	contended bool
-	// zone is that of the schedules, and clockLag is how far the next leader's clock is behind those
-	// of the other nodes.
+	// zone is that of the schedules, and clockLag is how far the next leader's clock is behind
+	// those of the other nodes.
 	zone     string
 	clockLag time.Duration
 }
