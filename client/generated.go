@@ -360,7 +360,7 @@ func (c *Client) ChangeBackupKey(ctx context.Context, volume string, options api
 }
 
 // RestoreBackup restores exports, a directory or a file from a backup, without replacing any file.
-// The result lists what damage has cost.
+// The result lists what damage has cost. It goes on if the request ends.
 func (c *Client) RestoreBackup(ctx context.Context, volume string, options api.BackupRestoreRequest) (api.RestoredBackup, error) {
 	return api.OpRestoreBackup.CallNamed(ctx, c.conn(), volume, options)
 }
@@ -430,7 +430,7 @@ func (c *Client) Files(ctx context.Context, volume string, options api.FileListO
 }
 
 // RestoreFile restores a file or a directory from a snapshot or a backup, in its place or beside
-// it. It deletes nothing.
+// it. It deletes nothing. It goes on if the request ends, and an equal request joins it.
 func (c *Client) RestoreFile(ctx context.Context, volume string, options api.FileRestoreRequest) (api.RestoredFile, error) {
 	return api.OpRestoreFile.CallNamed(ctx, c.conn(), volume, options)
 }
@@ -513,6 +513,17 @@ func (c *Client) Repair(ctx context.Context, volume string, options api.RepairRe
 // Replicate moves a volume from a failover group's storage to the nodes' own disks.
 func (c *Client) Replicate(ctx context.Context, volume string, options api.ReplicateRequest) (api.ReplicateResult, error) {
 	return api.OpReplicate.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// Restores lists the running and the recent restores of a volume, newest first.
+func (c *Client) Restores(ctx context.Context, volume string) ([]api.Restore, error) {
+	return api.OpRestores.CallNamed(ctx, c.conn(), volume, api.None{})
+}
+
+// CancelRestore stops a restore, and returns it once it has ended. It needs the right with which
+// that restore was started.
+func (c *Client) CancelRestore(ctx context.Context, volume string, options api.CancelRestoreRequest) (api.Restore, error) {
+	return api.OpCancelRestore.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // VolumeHistory returns a volume's load and space during any part of the last 30 days.

@@ -1,7 +1,6 @@
 # A cluster file for "holdfast config apply -f FILE". With --delete, apply deletes any volume not listed.
 # "holdfast config diff -f FILE" previews the changes. "holdfast config show" prints the current file.
 cluster: holdfast                  # optional; prevents applying the file to another cluster
-# time_zone: Europe/Berlin         # of snapshot schedules and backup jobs; at first that of the first node
 # tick: 20ms                       # the shortest heartbeat interval; a failover takes about ten ticks
 
 nodes:                             # nodes that have joined; unlisted nodes do not change
@@ -74,3 +73,5 @@ volumes:
 #   - name: pager
 #     severity: down               # the least to send: attention, reduced, at risk or down
 #     command: /etc/holdfast/notify/page
+
+# time_zone: Europe/Berlin         # of snapshot schedules and backup jobs; at first that of the first node

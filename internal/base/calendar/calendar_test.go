@@ -13,6 +13,16 @@ var awkwardZones = []string{
 	"Australia/Lord_Howe", "Antarctica/Troll", "Asia/Kathmandu", "Pacific/Chatham", "Pacific/Kiritimati",
 }
 
+// stepAt returns the time to the next instant to examine. Long periods need a close look only near
+// a change of the clocks.
+func stepAt(now time.Time, current Span, zone *time.Location) time.Duration {
+	steady := offsetAt(now.Add(-day), zone) == offsetAt(now.Add(day), zone)
+	if steady && current.End.Sub(current.Start) >= day {
+		return day / 2
+	}
+	return quarter
+}
+
 func TestPeriodsCoverAYear(t *testing.T) {
 	kinds := []struct {
 		name string
@@ -41,7 +51,7 @@ func TestPeriodsCoverAYear(t *testing.T) {
 		for _, kind := range kinds {
 			begun := 0
 			current := kind.at(from, zone)
-			for now := from; !now.After(until); now = now.Add(quarter) {
+			for now := from; !now.After(until); now = now.Add(stepAt(now, current, zone)) {
 				span := kind.at(now, zone)
 				follows := span.Start.Equal(current.End)
 				if !span.Contains(now) || (span != current && !follows) {
@@ -51,6 +61,9 @@ func TestPeriodsCoverAYear(t *testing.T) {
 					begun++
 				}
 				current = span
+			}
+			if kind.at(until, zone) != current {
+				begun++ // during the last step
 			}
 			if kind.want != 0 && begun != kind.want {
 				t.Errorf("%s in %s: got %d periods, want %d", kind.name, name, begun, kind.want)

@@ -41,7 +41,7 @@ func TestQuotaAndSchedule(t *testing.T) {
 		again != (SnapshotSchedule{Hourly: 24, Weekly: 4}) {
 		t.Errorf("%v is parsed as %v, %v; want hourly=24,weekly=4", schedule, again, err)
 	}
-	for _, text := range []string{"", "hourly", "monthly=1", "daily=-1", "daily=1,daily=2"} {
+	for _, text := range []string{"", "hourly", "yearly=1", "daily=-1", "daily=1,daily=2"} {
 		if _, err := parseSchedule(text); err == nil {
 			t.Errorf("the schedule %q was accepted", text)
 		}

@@ -125,7 +125,7 @@ func TestSet(t *testing.T) {
 		{
 			"keep",
 			"last=1,last=2",
-			`"last=1,last=2" is not a list of KEY=VALUE; the keys are last, daily, weekly, monthly`,
+			`"last=1,last=2" is not a list of KEY=VALUE; the keys are last, frequent, hourly, daily, weekly, monthly`,
 		},
 	} {
 		got := "no such flag"

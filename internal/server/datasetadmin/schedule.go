@@ -70,18 +70,21 @@ func isDue(period calendar.Period, own []dataset.Snapshot, now time.Time, zone *
 	tolerance := min(maxSkew, current.End.Sub(current.Start)/2)
 	name := nameOf(period, current)
 
+	var inPrevious time.Time // the time of the last snapshot that was taken in the previous period
 	for _, snapshot := range slices.Backward(own) {
 		taken := time.Unix(0, snapshot.Time)
+		if !inPrevious.IsZero() && taken.After(inPrevious) {
+			continue // it was created before that one, so its clock was ahead
+		}
+
 		slightlyAhead := taken.After(now) && taken.Sub(now) <= tolerance
 		// A change of the zone moves midnight, but a date still gets only one snapshot.
 		sameDate := period >= calendar.Day && snapshot.Name == name
-
-		switch {
-		case current.Contains(taken) || slightlyAhead || sameDate:
+		if current.Contains(taken) || slightlyAhead || sameDate {
 			return false
-		case previous.Contains(taken):
-			// An even older snapshot can claim the current period only by a wrong clock.
-			return true
+		}
+		if inPrevious.IsZero() && previous.Contains(taken) {
+			inPrevious = taken
 		}
 	}
 	return true
