@@ -183,15 +183,16 @@ func cancelRestore(t *turn) {
 		return
 	}
 
-	ended, err := query(t, t.someDataNode(), func(ctx context.Context, c *client.Client) (api.Restore, error) {
+	var ended api.Restore
+	cancel := func(ctx context.Context, c *client.Client) error {
 		all, err := c.Restores(ctx, v.name)
-		if err != nil || len(all) == 0 {
-			return api.Restore{}, err
+		if err == nil && len(all) > 0 {
+			ended, err = c.CancelRestore(ctx, v.name, api.CancelRestoreRequest{ID: all[0].ID})
 		}
-		return c.CancelRestore(ctx, v.name, api.CancelRestoreRequest{ID: all[0].ID})
-	})
-	t.say("# the newest restore of %s is canceled: %s, %v", v.name, ended.State, err)
-	if err == nil && ended.State == api.RestoreRunning {
+		return err
+	}
+	result := t.request(t.someDataNode(), "cancel the newest restore of "+v.name, cancel)
+	if result.ok && ended.State == api.RestoreRunning {
 		t.fail(ruleRetention, "restore %s of %s is still running after it was canceled", ended.ID, v.name)
 	}
 }

@@ -33,6 +33,7 @@ var adviceEvidence = map[string]string{
 	"node/admission/service.go":       "the administrator has asked for another witness",
 	"server/datasetadmin/survey.go":   "the restore is unfinished",
 	"node/node.go":                    "the node cannot open its own cluster state",
+	"backup/offsite/tracker.go":       "the administrator has canceled the restore that was filling the export",
 	"backup/offsite/restore.go":       "the export holds only an unfinished transfer",
 	"node/recovery/plan.go":           "a recovery was requested, and no election has succeeded",
 	"server/auditlog/replicas.go":     "the leaving copy does not respond, and no other has supplied the records",

@@ -18,7 +18,7 @@ import (
 // clientImports lists what a program gets with the client, besides the standard library.
 var clientImports = []string{
 	"holdfast/client", "holdfast/client/api",
-	"holdfast/internal/base/cause", "holdfast/internal/base/secret",
+	"holdfast/internal/base/calendar", "holdfast/internal/base/cause", "holdfast/internal/base/secret",
 	"holdfast/internal/base/clock", "holdfast/internal/base/lists", "holdfast/internal/base/platform",
 	"holdfast/internal/base/wait",
 	"holdfast/internal/cluster/config", "holdfast/internal/cluster/event", "holdfast/internal/cluster/right",

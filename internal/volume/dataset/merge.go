@@ -1,7 +1,6 @@
 package dataset
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"path"
@@ -174,7 +173,7 @@ func (dm *Manager) Merge(cmd *Merge) *cause.Error {
 		if status != nfsstatus.ErrDelay {
 			return refusal
 		}
-		waiting = cmp.Or(waiting, refusal)
+		waiting = refusal
 	}
 	return waiting
 }
