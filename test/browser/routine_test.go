@@ -184,7 +184,16 @@ func restoreFiles(page console, mount *nfsclient.V4) {
 	site.expectFile(mount, "budget.txt", "first draft")
 	site.expectFile(mount, strings.TrimPrefix(page.Text(".result p:nth-child(2) .name"), "/reports/"), "second draft")
 
-	page.follow("Close", "Audit log")
+	// The whole export is restored in place, and the result can be found again.
+	site.check(mount.Remove(page.t.Context(), mount.Root(), "budget.txt"))
+	page.follow("Close", "Restore this directory")
+	page.confirm(`.*restore projects /reports --job nightly --backup \S+ --only=missing`, "Restore", "Restored /reports")
+	site.expectFile(mount, "budget.txt", "first draft")
+	page.visit("volumes/projects/protection")
+	page.Await("[aria-label='List of restores in projects']", `/reports.*helpdesk.*done.*1 file from backup`)
+	page.Audit("restores")
+
+	page.Click("Audit log")
 	page.Await("main", `helpdesk.*/reports/budget.txt`)
 	page.Click("Log out")
 	page.logIn("alice", password)

@@ -53,5 +53,16 @@ func TestClientSeesRestoredFiles(t *testing.T) {
 
 	expect("echo >/tmp/go; cat /tmp/result", "present")
 	expect("cd /mnt; cat log .replaced-*/log~", "former present more")
+
+	// A mount of a restored directory, and a working directory below it, see the restored files.
+	sh(t, writer, "mount -t nfs -o vers=3,nolock "+clusterAddr+":/data/dir /mnt; mkdir /mnt/sub; echo good >/mnt/sub/f")
+	command(t, node, "snapshot", "create", clusterVolume, "/data", "good")
+	sh(t, writer, "echo bad >/mnt/sub/f; echo bad >/mnt/sub/new")
+	restore("/data/dir", "--snapshot", "good", "--replace")
+	const look = "cd /mnt/sub; ls >/dev/null; cat *; echo work >later"
+	if got := strings.TrimSpace(sh(t, writer, look)); got != "good" {
+		t.Errorf("%s: got %q, want only the good file", look, got)
+	}
+	expect("cd /mnt; ls . dir dir/sub >/dev/null; cat dir/sub/later", "work")
 	checkEqual(t, cluster)
 }

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/dataset"
@@ -341,6 +342,23 @@ func TestRestoreInPlaceNeedsRoomOnlyForTheDifference(t *testing.T) {
 	})
 }
 
+// TestRestoreInPlaceOnNearlyFullVolume has no room for a second copy of the export's data.
+func TestRestoreInPlaceOnNearlyFullVolume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 4, 512<<10)
+		vol.grow("/a/d", goodSite)
+		vol.takeSnapshot("s", "/a")
+		vol.destroy("/a/d")
+		jobs, _ := vol.lead()
+
+		used, _ := vol.Usage()
+		vol.apply(volume.EntryLimit, volume.LimitPayload(used+256<<10))
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a", Only: api.OnlyMissing})
+		wantTree(t, "the directory", vol.treeAt("/a/d"), goodSite)
+	})
+}
+
 func TestRestoreInPlaceLeavesNestedExports(t *testing.T) {
 	forEachSource(t, func(t *testing.T, source api.FileSource) {
 		vol := newTestVolume(t, "/", "/inner")
@@ -356,6 +374,26 @@ func TestRestoreInPlaceLeavesNestedExports(t *testing.T) {
 		wantTree(t, "the nested export", vol.treeAt("/inner/new"), goodSite)
 		vol.wantNoScratch()
 	})
+}
+
+// TestRestoreInPlaceWithSharingExport has an export that is only an access rule. What is set aside
+// there must stay with its own clients.
+func TestRestoreInPlaceWithSharingExport(t *testing.T) {
+	for _, top := range []string{"/a", "/a/d"} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			vol, jobs := newSite(t, goodSite, hackedSite)
+			vol.setExports(schema.ExportSpec{Path: "/a"}, schema.ExportSpec{Path: "/a/d", MayShare: true})
+			jobs.Spec().Exports = append(jobs.Spec().Exports, config.NewExport("/a/d"))
+
+			result := mustRestore(t, jobs, api.FileRestoreRequest{Path: top, FileSource: source, Replace: true})
+			got := vol.treeAt("/a/d")
+			maps.DeleteFunc(got, func(name, _ string) bool { return asideDirPattern.MatchString(name) })
+			wantTree(t, "the inner export", got, goodSite)
+			if outer := vol.setAside(); path.Dir(result.Kept) != "/a/d" || len(outer) > 0 {
+				t.Errorf("got files in %s, and %q in the outer export; want all in /a/d", result.Kept, outer)
+			}
+		})
+	}
 }
 
 // TestReplaceBeforeUpgradeIsFinal may use no command that release 1.1 lacks.

@@ -99,6 +99,21 @@ func TestBackupRestoreOutlivesCaller(t *testing.T) {
 	})
 }
 
+// TestTakeOverIsListed has a take-over that fails, so that no volume can keep its record.
+func TestTakeOverIsListed(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{})
+		admin := c.Leader().API()
+		request := api.TakeOverRequest{Repository: config.Repository{Location: t.TempDir()}}
+		_, failure := admin.TakeOver(c.Context(), "lost", request)
+
+		all, err := admin.Restores(c.Context(), "lost")
+		if failure == nil || err != nil || len(all) != 1 || all[0].State != api.RestoreFailed {
+			t.Errorf("after %v: got %+v, %v; want one failed restore", failure, all, err)
+		}
+	})
+}
+
 // restoredFiles is more than one step of background work handles.
 const restoredFiles = 300
 
