@@ -39,7 +39,7 @@ const (
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
 
 // Remote returns a client for the data node at address, which is a host with an optional port.
-// bundle is the output of `holdfast cert create`.
+// bundle is the output of `holdfast cert add`.
 func Remote(address string, bundle []byte) (*Client, error) {
 	creds, err := identity.ParseBundle(bundle)
 	if err != nil {

@@ -69,6 +69,12 @@ type (
 	Webhook           = config.Webhook
 )
 
+// Accounts looks up Unix users and groups in the responding node's name service. It leaves out
+// those that are unknown, or that the service has not found in time.
+func (c *Client) Accounts(ctx context.Context, options api.AccountOptions) ([]api.Account, error) {
+	return api.OpAccounts.Call(ctx, c.conn(), options)
+}
+
 // TestAlerts sends a test message to the channels from every data node, and returns each outcome.
 func (c *Client) TestAlerts(ctx context.Context, options api.AlertTestRequest) ([]api.Delivery, error) {
 	return api.OpTestAlerts.Call(ctx, c.conn(), options)
@@ -107,6 +113,11 @@ func (c *Client) Config(ctx context.Context) (api.Config, error) {
 // Apply replaces the whole configuration atomically.
 func (c *Client) Apply(ctx context.Context, options api.ApplyRequest) (api.Change, error) {
 	return api.OpApply.Call(ctx, c.conn(), options)
+}
+
+// Edit changes single settings, and leaves all others as they are at that moment.
+func (c *Client) Edit(ctx context.Context, options api.EditRequest) (api.Change, error) {
+	return api.OpEdit.Call(ctx, c.conn(), options)
 }
 
 // Inspect returns what the nodes' machines lack for a configuration, and changes nothing.
@@ -177,6 +188,12 @@ func (c *Client) StartMaintenance(ctx context.Context, options api.MaintenanceRe
 // EndMaintenance ends maintenance.
 func (c *Client) EndMaintenance(ctx context.Context) (api.Change, error) {
 	return api.OpEndMaintenance.Call(ctx, c.conn(), api.None{})
+}
+
+// Networks lists the IP networks in which the responding node has an address, such as 10.0.0.0/24.
+// The network in which it talks to the other nodes comes first.
+func (c *Client) Networks(ctx context.Context) ([]string, error) {
+	return api.OpNetworks.Call(ctx, c.conn(), api.None{})
 }
 
 // SetNode changes a node's settings.

@@ -157,6 +157,9 @@ type Top struct {
 	Missing []string `json:"missing,omitempty"`
 }
 
+// UIDPrefix precedes the ID in the Name of a user's TopRow.
+const UIDPrefix = "uid "
+
 // TopRow is the load of one volume, client address, user, export or file.
 type TopRow struct {
 	Volume string `json:"volume"`

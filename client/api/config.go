@@ -14,6 +14,8 @@ var (
 	OpConfig = public[None, Config]("GET /v1/config", right.Read)
 	// OpApply replaces the whole configuration atomically.
 	OpApply = public[ApplyRequest, Change]("PUT /v1/config", right.Change)
+	// OpEdit changes single settings, and leaves all others as they are at that moment.
+	OpEdit = public[EditRequest, Change]("PATCH /v1/config", right.Change)
 	// OpInspect returns what the nodes' machines lack for a configuration, and changes nothing.
 	OpInspect = public[config.Spec, []Finding]("POST /v1/config/inspect", right.Change)
 	// OpStartMaintenance starts maintenance, or changes when it ends.
@@ -71,6 +73,34 @@ type ApplyRequest struct {
 	Force bool `json:"force,omitempty"`
 	// DryRun runs the checks but changes nothing. It needs no confirmation.
 	DryRun bool `json:"dry_run,omitempty"`
+}
+
+// EditRequest changes some settings atomically. All must belong to one volume, to one node, to one
+// failover group, or else to the cluster itself.
+type EditRequest struct {
+	Edits []Edit `json:"edits"`
+	// Force skips the checks that the nodes can use a new address, repository or fencing device.
+	Force bool `json:"force,omitzero"`
+	// TakeOver names a backup job that continues the repository of another job, volume or cluster.
+	TakeOver string `json:"take_over,omitzero"`
+	// Confirm lets a job continue a repository that has backups which the job will not keep.
+	Confirm bool `json:"confirm,omitzero"`
+	// DryRun runs the checks but changes nothing.
+	DryRun bool `json:"dry_run,omitzero"`
+}
+
+// Edit changes one setting, or adds or removes one item of a list.
+type Edit struct {
+	// Key leads to the setting, as in ["volumes", "main", "size"]. It names an item of a list by
+	// its name, its path, its export or its match.
+	Key []string `json:"key"`
+	// Value is the new value. Without one, the setting gets its default, or the item is removed.
+	Value any `json:"value,omitzero"`
+	// Was is the value that the caller has seen. If it is given and the setting has another one,
+	// the request is refused as outdated.
+	Was any `json:"was,omitzero"`
+	// New is like Was for a setting or an item that the caller has seen to be absent.
+	New bool `json:"new,omitzero"`
 }
 
 // MaintenanceRequest starts maintenance.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"strconv"
 	"time"
 
 	"holdfast/internal/base/cause"
@@ -316,8 +317,17 @@ type QuotaUse struct {
 	Claim string `json:"claim,omitempty"` // the export's claim; only in ExportQuotas
 	Kind  string `json:"kind,omitempty"`  // user or group; omitted for the whole export
 	ID    uint32 `json:"id,omitempty"`
+	Name  string `json:"name,omitzero"` // the owner's, if the responding node knows it
 	Used  Usage  `json:"used"`
 	Limit Usage  `json:"limit"`
+}
+
+// Owner returns words such as "user 1000", or "user alice" if the name is known.
+func (q *QuotaUse) Owner() string {
+	if q.Name != "" {
+		return q.Kind + " " + Printable(q.Name)
+	}
+	return q.Kind + " " + strconv.FormatUint(uint64(q.ID), 10)
 }
 
 // ExportTrouble is something that fails in an export.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/cluster/config"
 )
 
 // Cause says why something has failed, with a code and fields. Errors, the troubles of exports and
@@ -71,6 +72,41 @@ type Error struct {
 	Cause
 	// Check is the comparison that made the node refuse a repair.
 	Check *CheckResult `json:"check,omitempty"`
+	// Problems lists the values of the request that were refused, if that is known.
+	Problems []Problem `json:"problems,omitzero"`
+}
+
+// Problem is what is wrong with one value of a request, in words that a form can show beside it.
+type Problem struct {
+	// Key leads to the value, as in ["exports", "0", "path"]. Only its end is certain to match the
+	// request, because a setting may have been checked as a part of a volume or of the cluster.
+	Key     []string `json:"key"`
+	Message string   `json:"message"`
+}
+
+// Blame returns err with a Problem for the value at key. It returns nil if err is nil.
+func Blame(err error, message string, key ...string) error {
+	if err == nil {
+		return nil
+	}
+	refusal := ErrorFrom(err)
+	refusal.Problems = []Problem{{Key: key, Message: message}}
+	return refusal
+}
+
+// problemsOf returns the Problems in err.
+func problemsOf(err error) []Problem {
+	if refusal, ok := errors.AsType[*Error](err); ok {
+		return refusal.Problems
+	}
+
+	var problems []Problem
+	invalid, _ := errors.AsType[config.Errors](err)
+	for _, one := range invalid {
+		key, message := one.ForForm()
+		problems = append(problems, Problem{Key: key, Message: message})
+	}
+	return problems
 }
 
 // Error returns Message.
@@ -87,18 +123,25 @@ func (e *Error) Unwrap() error {
 }
 
 // Errorf returns an Error with the given HTTP status, and the most general code for that status.
+// It keeps the Problems of the errors among args.
 func Errorf(status int, format string, args ...any) *Error {
-	return &Error{
+	refusal := &Error{
 		Status:  status,
 		Message: fmt.Sprintf(format, args...),
 		Cause:   Cause{Code: codeFor(status)},
 	}
+	for _, arg := range args {
+		if err, ok := arg.(error); ok {
+			refusal.Problems = append(refusal.Problems, problemsOf(err)...)
+		}
+	}
+	return refusal
 }
 
 // ErrorFrom returns the response for err, which must not be nil. It has the whole message of err,
 // and the outermost cause in it.
 func ErrorFrom(err error) *Error {
-	response := &Error{Message: err.Error(), Cause: cause.Of(err)}
+	response := &Error{Message: err.Error(), Cause: cause.Of(err), Problems: problemsOf(err)}
 	response.Status = statusFor(response.Code)
 
 	// A forwarded response keeps its status, because its code may be from a later release.

@@ -32,6 +32,18 @@ func (u *User) Issuer() string {
 	return strings.Join(slices.Insert(serials, 0, userIssuer+u.Name), ",")
 }
 
+// SameIssuers returns the issuer with which a user that changes its own password keeps its Issuers.
+// Otherwise the change would put the user beyond the reach of a revocation.
+func (u *User) SameIssuers() string {
+	if len(u.Issuers) == 0 {
+		return ""
+	}
+
+	// The first credential must still be valid, which the owner that has added the user need not
+	// be. A link is never withdrawn.
+	return LinkIssuer + "," + strings.Join(u.Issuers, ",")
+}
+
 // credentialsOf lists the credentials in an issuer.
 func credentialsOf(issuer string) []string {
 	if issuer == "" {

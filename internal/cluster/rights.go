@@ -127,10 +127,10 @@ func (p Party) CheckRight(needed right.Right) error {
 		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, "+
 			"or from another machine with --node DATA-NODE and an administrator's certificate", needed)
 	case needed == right.Mirror:
-		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", needed)
+		return refuse(CodeDenied, "only a certificate from `holdfast cert add --mirror` may %s", needed)
 	case p == PartyReader && PartyAdmin.Has(needed):
 		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; "+
-			"you need an administrator's certificate (`holdfast cert create`)", needed)
+			"you need an administrator's certificate (`holdfast cert add`)", needed)
 	case isUser && PartyOwner.Has(needed):
 		return refuse(CodeDenied, "%s may not %s; you need the role %s",
 			p, needed, strings.Join(rolesWith(needed), " or "))

@@ -198,7 +198,7 @@ func (s *State) volumesHint() string {
 	}
 
 	if len(names) == 0 {
-		return "; the cluster has no volumes yet, create one with `holdfast volume create`"
+		return "; the cluster has no volumes yet, create one with `holdfast volume add`"
 	}
 	return "; the volumes are " + strings.Join(names, ", ")
 }

@@ -91,6 +91,7 @@ func (n *Node) routes() []apiserver.Route {
 		n.pair.Routes(),
 		n.joinService.Routes(),
 		n.secrets.Routes(),
+		n.lookups.Routes(),
 	)
 	for _, plugin := range n.features {
 		all = append(all, plugin.Routes(self)...)
@@ -106,6 +107,11 @@ func (n *Node) workflowEnv() workflow.Env {
 		Record:      n.recordEvent,
 		Unconfirmed: n.peers.Unconfirmed,
 	}
+}
+
+// setOwnPassword implements web.Config.SetPassword.
+func (n *Node) setOwnPassword(ctx context.Context, password string) (api.Change, error) {
+	return workflow.Users{Env: n.workflowEnv(), Secrets: n.login}.SetOwnPassword(ctx, password)
 }
 
 // routedServer implements leader.Router.Server.

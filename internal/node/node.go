@@ -53,6 +53,7 @@ import (
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/housekeeping"
 	"holdfast/internal/node/limits"
+	"holdfast/internal/node/lookups"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/nodestatus"
 	"holdfast/internal/node/optionalport"
@@ -158,8 +159,9 @@ type Node struct {
 	clientMetrics *metrics.Clients
 	metricsPort   *optionalport.Port
 
-	login *login.Authenticator
-	page  *page.Page
+	login   *login.Authenticator
+	lookups *lookups.Service
+	page    *page.Page
 
 	// network holds this machine's interfaces and the state that its volumes' addresses share.
 	network *address.Host
@@ -511,6 +513,7 @@ func (n *Node) open() error {
 	n.ticks.Before = n.tuning.BeforeTick
 
 	n.jobReadiness = n.newJobReadiness()
+	n.lookups = lookups.New(n.platform, n.id.PeerAddress)
 	n.status = n.newCollector()
 
 	n.relayed, err = n.cluster.RelayedTransport(n.mux.Listener(link.ProtoRelayedRaft), n.dialRelayed)
@@ -615,14 +618,15 @@ func (n *Node) assembleAdministration() {
 		Pace:  n.pace,
 	})
 	n.page = page.New(page.Config{
-		Identity: n.id,
-		Local:    n.local,
-		Cluster:  n.cluster,
-		Keys:     n.vault.ClusterKey,
-		Login:    n.login,
-		Clock:    n.platform,
-		Problems: n.problems,
-		Log:      n.log,
+		Identity:    n.id,
+		Local:       n.local,
+		Cluster:     n.cluster,
+		Keys:        n.vault.ClusterKey,
+		Login:       n.login,
+		SetPassword: n.setOwnPassword,
+		Clock:       n.platform,
+		Problems:    n.problems,
+		Log:         n.log,
 	})
 	n.metricsPort = optionalport.New(optionalport.Config{
 		Key:       "metrics",
@@ -781,6 +785,7 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { housekeeping.Run(n.ctx, chores) })
 
 	n.work.Go(func() { n.activity.Run(n.ctx) })
+	n.work.Go(func() { n.lookups.Run(n.ctx) })
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(func() { n.usage.Run(n.ctx) })

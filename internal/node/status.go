@@ -47,6 +47,7 @@ func (n *Node) newCollector() *nodestatus.Collector {
 		Resources:    n.resources,
 		Usage:        n.usage,
 		Activity:     n.activity,
+		NameOwners:   n.lookups.NameOwners,
 		Cluster:      n.cluster,
 		Transport:    n.transport,
 		Peers:        n.peers,

@@ -248,7 +248,7 @@ func (d *document) markdown(t *testing.T) string {
 		case schema.Format == "date-time":
 			return "time"
 		}
-		return schema.Type
+		return cmp.Or(schema.Type, "any")
 	}
 
 	var out strings.Builder

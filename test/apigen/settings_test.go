@@ -12,8 +12,8 @@ import (
 // textTags and booleanTags are the tags of a declaration from which the web page builds its forms.
 // Package config documents them.
 var (
-	textTags    = []string{"default", "enum", "zero", "flag", "secret", "stored"}
-	booleanTags = []string{"required", "flow"}
+	textTags    = []string{"default", "enum", "zero", "flag", "secret", "stored", "topic"}
+	booleanTags = []string{"required", "flow", "common"}
 )
 
 // addSettings copies the tags of a struct's fields to the key x-setting of their schemas. They do
@@ -34,6 +34,9 @@ func addSettings(schema *jsonschema.Schema, declared reflect.Type) {
 		}
 		if field.Type == reflect.TypeFor[config.Duration]() {
 			tags["duration"] = true
+		}
+		if field.Type == reflect.TypeFor[config.Size]() {
+			tags["size"] = true
 		}
 
 		if property, ok := schema.Properties.Get(api.QueryName(field)); ok && len(tags) > 0 {

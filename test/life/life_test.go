@@ -106,7 +106,7 @@ func TestEveryOperationIsUsed(t *testing.T) {
 				"hold a lock", "release a client", "change a volume's keys", "use the page", "add a user",
 				"withdraw a credential", "add a user", "withdraw a credential", "add a user", "withdraw a credential",
 				"issue a certificate", "withdraw a credential", "set up a mirror", "send a mirror's changes",
-				"take a snapshot", "lock a snapshot", "create a volume"),
+				"take a snapshot", "lock a snapshot", "edit a volume's size", "create a volume"),
 			[]action{withoutFirst},
 			named("write a file", "set a backup job", "run a backup", "restore a backup", "verify the backups",
 				"change a backup key", "back up a copy", "take over from a backup"),

@@ -19,6 +19,7 @@ var volumeActions = []action{
 	{name: "create a volume", weight: 2, do: createVolume},
 	{name: "delete a volume", weight: 1, do: deleteVolume},
 	{name: "resize a volume", weight: 2, do: resizeVolume},
+	{name: "edit a volume's size", weight: 1, do: editSize},
 	{name: "change the copies", weight: 2, do: changeCopies},
 	{name: "apply a file", weight: 2, do: applyFile},
 	{name: "move a volume", weight: 6, do: moveVolume},
@@ -131,6 +132,28 @@ func resizeVolume(t *turn) {
 
 	gibibytes := 1 + t.rng.Uint64N(9)
 	t.resize(v, gibibytes<<30)
+}
+
+// editSize resizes a volume as the web page does.
+func editSize(t *turn) {
+	v := t.useVolume()
+	if v == nil {
+		return
+	}
+
+	gibibytes := 1 + t.rng.Uint64N(9)
+	size := strconv.FormatUint(gibibytes, 10) + "GiB"
+	request := api.EditRequest{Edits: []api.Edit{{Key: []string{"volumes", v.name, "size"}, Value: size}}}
+	v.size.change(gibibytes<<30, func() reply {
+		var change api.Change
+		edit := func(ctx context.Context, c *client.Client) (err error) {
+			change, err = c.Edit(ctx, request)
+			return err
+		}
+		result := t.request(t.someDataNode(), "set the size of "+v.name+" to "+size, edit)
+		result.warned = len(change.Warnings) > 0
+		return result
+	})
 }
 
 // changeCopies moves a volume's copies around, or gives it a preferred node.

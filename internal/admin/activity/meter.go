@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"holdfast/client/api"
 )
 
 // Request describes an answered request.
@@ -35,7 +37,7 @@ func (u User) String() string {
 	if u == Anonymous {
 		return "anonymous"
 	}
-	return "uid " + strconv.FormatInt(int64(u), 10)
+	return api.UIDPrefix + strconv.FormatInt(int64(u), 10)
 }
 
 // FileName returns a file's path, or its number if the path is unknown.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -130,7 +131,27 @@ func decodeBody(op *api.Operation, r *http.Request, options any) error {
 	if op.Is(api.Report) {
 		return json.Unmarshal(body, options)
 	}
-	return strictjson.Unmarshal(body, options)
+	return Unmarshal(body, options)
+}
+
+// Unmarshal is strictjson.Unmarshal for the values of a request. Its error says which is invalid.
+func Unmarshal(text []byte, into any) error {
+	err := strictjson.Unmarshal(text, into)
+	if err == nil {
+		return nil
+	}
+
+	refusal := api.Errorf(http.StatusBadRequest, "%v", err)
+	key, why := strictjson.Locate(text, into)
+	if len(key) == 0 {
+		return refusal
+	}
+
+	// The decoder's own message speaks of Go's types.
+	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](why); ok {
+		return api.Blame(refusal, "the "+mismatch.Value+" is out of range, or does not belong here", key...)
+	}
+	return api.Blame(refusal, why.Error(), key...)
 }
 
 type progressKey struct{}

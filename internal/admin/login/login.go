@@ -110,8 +110,9 @@ const (
 // HashPassword returns the hash to store for a password.
 func (a *Authenticator) HashPassword(ctx context.Context, password string) (string, error) {
 	if n := utf8.RuneCountInString(password); n < MinPassword || n > maxPassword {
-		return "", api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters",
+		refusal := api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters",
 			MinPassword, maxPassword)
+		return "", api.Blame(refusal, refusal.Message, "password")
 	}
 	salt := rand.Text()
 	return a.hash(ctx, a.keys(a.state()), password, salt)

@@ -52,6 +52,9 @@ type Session struct {
 // Role returns the session's role.
 func (s *Session) Role() cluster.UserRole { return cmp.Or(s.NewerRole, s.BaseRole) }
 
+// HasPassword reports whether a password has started the session, and not a link.
+func (s *Session) HasPassword() bool { return s.Secret != "" }
+
 func newSession(state *cluster.State, name string, role cluster.UserRole) Session {
 	lifetime := adminLifetime
 	if role == cluster.UserViewer {
@@ -78,8 +81,7 @@ const linkSuffix = " (link)"
 func (s *Session) Caller() apiserver.Caller {
 	caller := apiserver.Caller{Party: s.Role().Party(), Serial: s.Issuer}
 
-	// Only a session that was started with a password has a secret.
-	if s.Secret == "" {
+	if !s.HasPassword() {
 		caller.Name = s.Name + linkSuffix
 		caller.Login = apiserver.Login{User: s.Owner, Fingerprint: s.OwnerSecret}
 	} else {

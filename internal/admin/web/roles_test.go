@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/client/api"
@@ -170,4 +172,36 @@ func TestPathsAreClassified(t *testing.T) {
 			visit(op.Result)
 		}
 	}
+}
+
+func TestPasswordGuessesAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		page := newSite(t)
+		page.server.cfg.SetPassword = func(context.Context, string) (api.Change, error) {
+			t.Error("the password was changed")
+			return api.Change{}, nil
+		}
+		const change = "POST /v1/session/password"
+		const rightOld = `{"old_password":"the right one","password":"something new"}`
+		if got := page.send(change, rightOld, page.logIn(cluster.UserOwner)); got.Code != http.StatusForbidden {
+			t.Errorf("in the session of a link: got %d %s, want 403", got.Code, got.Body)
+		}
+
+		logins := page.server.cfg.Login
+		hash, _ := logins.HashPassword(t.Context(), "the right one")
+		page.state.Users = []cluster.User{{Name: "x", Role: cluster.UserViewer, Hash: hash}}
+		session, err := logins.LogIn(t.Context(), netip.Prefix{}, "x", "the right one")
+		if err != nil {
+			t.Fatal(err)
+		}
+		cookie, proof := logins.Cookie(&session)
+		header := http.Header{"Cookie": {page.server.cookieName() + "=" + cookie}, headerProof: {proof}}
+
+		for range 10 {
+			page.send(change, `{"old_password":"a guess","password":"something new"}`, header)
+		}
+		if got := page.send(change, rightOld, header); got.Code != http.StatusTooManyRequests {
+			t.Errorf("after ten wrong guesses: got %d %s, want 429", got.Code, got.Body)
+		}
+	})
 }

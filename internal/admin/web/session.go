@@ -12,6 +12,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/limit"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster/right"
@@ -41,7 +42,17 @@ type sessionResponse struct {
 	Ticket string `json:"ticket" secret:"text"`
 	// Rights lists what the session may do, in the words of x-right in openapi.json.
 	Rights []right.Right `json:"rights,omitzero"`
+	// HasPassword is false if a link has started the session.
+	HasPassword bool `json:"has_password,omitzero"`
 }
+
+// passwordRequest changes the password of the session's user.
+type passwordRequest struct {
+	OldPassword string `json:"old_password" secret:"text"`
+	Password    string `json:"password" secret:"text"`
+}
+
+var opChangePassword = api.Declare[passwordRequest, api.Change]("POST /v1/session/password", right.Read)
 
 // cookieName returns the name of the session's cookie. The ID keeps apart clusters that share a
 // host. Because of the prefix "__Host-", browsers accept the cookie only from this host over HTTPS.
@@ -66,8 +77,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	addr, _ := netip.ParseAddrPort(r.RemoteAddr) // net/http took it from a TCP connection
-	from := net.TCPAddrFromAddrPort(addr)
+	from := browserOf(r)
 	var session login.Session
 	if request.Secret != "" {
 		session, err = s.cfg.Login.Redeem(request.Secret)
@@ -80,7 +90,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role(),
-		"from", addr.Addr().String())
+		"from", from.AddrPort().Addr().String())
 
 	cookie, _ := s.cfg.Login.Cookie(&session) // describe sends the proof
 	http.SetCookie(w, &http.Cookie{
@@ -94,6 +104,50 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		MaxAge: int(time.Until(session.Expires).Seconds()) + 1,
 	})
 	s.describe(w, r, &session)
+}
+
+// browserOf returns the address from which a request has come.
+func browserOf(r *http.Request) *net.TCPAddr {
+	addr, _ := netip.ParseAddrPort(r.RemoteAddr) // net/http took it from a TCP connection
+	return net.TCPAddrFromAddrPort(addr)
+}
+
+// changePassword answers a passwordRequest. The change ends all of the user's sessions, including
+// this one, so that a thief of the old password is locked out. The page then logs in again.
+func (s *Server) changePassword(w http.ResponseWriter, r *http.Request, session *login.Session) {
+	caller, err := s.cfg.Login.CallerOf(session)
+	if err != nil {
+		refuse(w, err)
+		return
+	}
+
+	change := func(ctx context.Context, request passwordRequest) (api.Change, error) {
+		if err := s.checkPassword(ctx, browserOf(r), session, request.OldPassword); err != nil {
+			return api.Change{}, err
+		}
+		return s.cfg.SetPassword(ctx, request.Password)
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, maxLoginBytes)
+	handler := apiserver.Handler([]apiserver.Route{apiserver.Handle(opChangePassword, change)})
+	handler.ServeHTTP(w, r.WithContext(apiserver.WithCaller(r.Context(), caller)))
+}
+
+// checkPassword returns an error unless password is that of the session's user. It counts as a
+// login, so that an unattended browser allows no more guesses than the login form.
+func (s *Server) checkPassword(ctx context.Context, from net.Addr, session *login.Session, password string) error {
+	if !session.HasPassword() {
+		return api.Errorf(http.StatusForbidden, "a link has started this session, so it has no password to change")
+	}
+
+	_, err := s.cfg.Login.LogIn(ctx, limit.Source(from), session.Name, password)
+	if !errors.Is(err, cause.Unauthenticated) {
+		return err
+	}
+
+	// The status 401 would tell the page that the session has ended.
+	s.refusals.Log(from, errLoginFailed)
+	const wrong = "this is not your present password"
+	return api.Blame(api.Errorf(http.StatusForbidden, wrong), wrong, "old_password")
 }
 
 // withSession returns a handler that refuses requests without a valid session.
@@ -121,11 +175,12 @@ func (s *Server) sessionOf(r *http.Request) (login.Session, error) {
 func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login.Session) {
 	_, proof := s.cfg.Login.Cookie(session)
 	response := sessionResponse{
-		Name:   session.Name,
-		Role:   string(session.Role()),
-		Rights: session.Caller().Party.Rights(),
-		Proof:  proof,
-		Ticket: s.cfg.Login.Ticket(session),
+		Name:        session.Name,
+		Role:        string(session.Role()),
+		Rights:      session.Caller().Party.Rights(),
+		Proof:       proof,
+		Ticket:      s.cfg.Login.Ticket(session),
+		HasPassword: session.HasPassword(),
 	}
 	apiserver.Answer(w, response, nil)
 }

@@ -41,7 +41,9 @@ type Config struct {
 	// State returns the node's current cluster state.
 	State func() *cluster.State
 	// Do executes a cluster command.
-	Do           func(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
+	Do func(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
+	// SetPassword changes the password of the user who is the context's caller.
+	SetPassword  func(ctx context.Context, password string) (api.Change, error)
 	Certificates *Certificates
 	// Port is the port on which the page is served.
 	Port string
@@ -138,6 +140,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("POST /v1/session", s.logIn)
 	mux.HandleFunc("GET /v1/session", s.withSession(s.describe))
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
+	mux.HandleFunc(opChangePassword.Pattern, s.withSession(s.changePassword))
 
 	public := s.authenticated(apiserver.Handler(routes))
 	mux.Handle(api.OpTunnel.Pattern, public)           // not compressed, because it takes over the connection

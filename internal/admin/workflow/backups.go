@@ -76,7 +76,8 @@ func (w Volumes) checkBackups(
 			return conflict("nothing was changed, because %s could not run: %v. To replace the repository's key, "+
 				"use `holdfast backup change-key`", subject, err)
 		case err != nil && volumeExists:
-			return conflict("nothing was changed, because %s could not run: %v", subject, err)
+			refusal := conflict("nothing was changed, because %s could not run: %v", subject, err)
+			return api.Blame(refusal, "the trial has failed: "+err.Error(), "repository")
 		case err != nil:
 			change.Warnings = append(change.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
 		case len(silent) > 0:

@@ -228,6 +228,9 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 
 	after, err := specAfter(spec, set)
 	if err != nil {
+		if set.Add && spec.Export(set.Path) != nil {
+			return api.Blame(err, "this directory is exported already", "path")
+		}
 		return err
 	}
 	return w.checkDatasets(ctx, spec, after)
@@ -470,7 +473,7 @@ func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision ui
 // export is removed, so that a refusal changes nothing. exported says whether spec exports path.
 func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path string, exported bool) error {
 	if path == "/" {
-		return invalid("/ is the whole volume: delete it with `holdfast volume delete %s`", spec.Name)
+		return invalid("/ is the whole volume: delete it with `holdfast volume remove %s`", spec.Name)
 	}
 	for i := range spec.Exports {
 		if inner := spec.Exports[i].Path; path != "" && exportfs.IsBelow(inner, path) {

@@ -123,7 +123,7 @@ func (r Rotations) finish(ctx context.Context, state *cluster.State, dryRun bool
 	}
 	if own := state.Certificate(apiserver.CallerOf(ctx).Serial); own != nil && state.Rotation.IsOld(own.Generation) {
 		return api.Rotation{}, conflict(
-			"your own certificate would end: get a new one with `holdfast cert create`, and use that")
+			"your own certificate would end: get a new one with `holdfast cert add`, and use that")
 	}
 	if own := state.User(apiserver.CallerOf(ctx).Login.User); own != nil && state.Rotation.IsOld(own.Generation) {
 		return api.Rotation{}, conflict("your own password or token would end: set a new one, and use that")
@@ -217,7 +217,7 @@ func certificateBearer(state *cluster.State, cert *cluster.Certificate) api.Bear
 		Kind:      "administrator",
 		Name:      cert.Name,
 		Serial:    cert.Serial,
-		Remedy:    "holdfast cert create " + cert.Name,
+		Remedy:    "holdfast cert add " + cert.Name,
 		Forgeable: !identity.BindsKey(cert.Serial),
 	}
 	switch {

@@ -63,7 +63,7 @@ func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) ([]strin
 		for _, problem := range check.Problems {
 			// Own takes precedence, because the other nodes report the same conflict as InUse.
 			if problem.Own {
-				return nil, conflict("nothing was changed: %s", problem.Detail)
+				return nil, api.Blame(conflict("nothing was changed: %s", problem.Detail), problem.Detail, "address")
 			}
 			if problem.InUse && inUse == nil {
 				inUse = obstructed(problem.Detail,
@@ -222,7 +222,8 @@ func pendingPublication(done string, since time.Time, all ...api.Publication) (w
 }
 
 // obstructed returns a conflict that also has its obstacle as a field, for callers that wait for it
-// to go away and have no use for the advice.
+// to go away and have no use for the advice. The obstacle is one for a volume's address.
 func obstructed(obstacle, format string, args ...any) error {
-	return cause.Errorf(cause.Conflict, format, args...).With(cause.Fields{Obstacle: obstacle})
+	refusal := cause.Errorf(cause.Conflict, format, args...).With(cause.Fields{Obstacle: obstacle})
+	return api.Blame(refusal, obstacle, "address")
 }

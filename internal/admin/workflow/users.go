@@ -3,12 +3,16 @@ package workflow
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 )
 
@@ -74,7 +78,17 @@ func (u Users) List(ctx context.Context, _ api.None) ([]api.User, error) {
 // Add adds a user.
 func (u Users) Add(ctx context.Context, request api.UserRequest) (api.UserResult, error) {
 	request.Role = cmp.Or(request.Role, string(cluster.UserViewer))
-	return u.set(ctx, request, true /* add */)
+	if err := cluster.CheckName("user", request.Name); err != nil {
+		return api.UserResult{}, api.Blame(err, err.Error(), "name")
+	}
+
+	result, err := u.set(ctx, request, true /* add */)
+	if errors.Is(err, cause.Conflict) {
+		if state, stateErr := u.Cluster.State(ctx); stateErr == nil && state.User(request.Name) != nil {
+			err = api.Blame(err, "a user with this name exists already", "name")
+		}
+	}
+	return result, err
 }
 
 // Set changes a user's role, password or token.
@@ -145,6 +159,35 @@ func (u Users) set(ctx context.Context, request api.UserRequest, add bool) (api.
 	}
 	result.User = describeUser(user)
 	return result, nil
+}
+
+// SetOwnPassword changes the password of the caller, which must have proven that it knows the old
+// one.
+func (u Users) SetOwnPassword(ctx context.Context, password string) (api.Change, error) {
+	state, err := u.Cluster.State(ctx)
+	if err != nil {
+		return api.Change{}, err
+	}
+
+	user := state.User(apiserver.CallerOf(ctx).Login.User)
+	switch {
+	case user == nil:
+		return api.Change{}, api.Errorf(http.StatusForbidden, "your user was removed")
+	case state.Version < clusterversion.CommandCredentials:
+		// Until then, a node that is behind would accept a password that an owner has replaced.
+		return api.Change{}, conflict("until the upgrade is final, only an owner can change passwords")
+	case state.Rotation.IsOld(user.Generation):
+		// The thief of a disk can guess the old password, and a new one would outlast the rotation.
+		return api.Change{}, api.Errorf(http.StatusForbidden,
+			"your password is older than the cluster's keys, so an owner has to set the new one")
+	}
+
+	hash, err := u.Secrets.HashPassword(ctx, password)
+	if err != nil {
+		return api.Change{}, err
+	}
+	next := cluster.User{Name: user.Name, Hash: hash, Generation: state.Rotation.Generation}
+	return u.do(ctx, cluster.Command{SetUser: &cluster.SetUser{User: next, Issuer: user.SameIssuers()}})
 }
 
 // checkCredentials returns an error if a request's password, token and lifetime do not fit

@@ -46,6 +46,7 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.Handle(api.OpFailovers, w.Failovers),
 		apiserver.Handle(api.OpConfig, w.Config),
 		apiserver.Handle(api.OpApply, w.Apply),
+		apiserver.Handle(api.OpEdit, w.Edit),
 		apiserver.Handle(api.OpInspect, w.Inspect),
 		apiserver.Handle(api.OpStartMaintenance, w.StartMaintenance),
 		apiserver.Handle(api.OpEndMaintenance, w.EndMaintenance),
@@ -120,6 +121,9 @@ func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Cha
 	request.TakeOver = ""
 	change := api.Change{NewAddresses: []string{request.Spec.Name}}
 	err := w.addVolume(ctx, &request, &change)
+	if apiserver.StatusOf(err) == http.StatusConflict && w.hasVolume(ctx, request.Spec.Name) {
+		err = api.Blame(err, "a volume with this name exists already", "name")
+	}
 
 	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil /* old */, nil /* sharing */)...)
 	change.Warnings = append(change.Warnings, w.volumeReferralWarnings(ctx, nil /* before */, &request.Spec)...)
@@ -129,6 +133,11 @@ func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Cha
 		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
 	}
 	return change, err
+}
+
+func (w Volumes) hasVolume(ctx context.Context, name string) bool {
+	_, _, err := w.volume(ctx, name)
+	return err == nil
 }
 
 // addVolume checks a new volume on the nodes and, except in a dry run, adds it. It records the

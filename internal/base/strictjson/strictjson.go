@@ -8,6 +8,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 )
@@ -27,6 +28,48 @@ func Unmarshal(text []byte, into any) error {
 		return err
 	}
 	return json.Unmarshal(text, into)
+}
+
+// Locate finds the first value in text that Unmarshal cannot decode. It returns the keys and the
+// indexes that lead there, and that value's own error. It returns nil and nil if no single value is
+// to blame.
+func Locate(text []byte, into any) (path []string, err error) {
+	return locate(text, reflect.TypeOf(into))
+}
+
+func locate(text json.RawMessage, target reflect.Type) (path []string, err error) {
+	for target.Kind() == reflect.Pointer {
+		target = target.Elem()
+	}
+
+	var list []json.RawMessage
+	if target.Kind() == reflect.Slice && json.Unmarshal(text, &list) == nil {
+		for i, element := range list {
+			if path, err := locate(element, target.Elem()); err != nil {
+				return slices.Insert(path, 0, strconv.Itoa(i)), err
+			}
+		}
+		return nil, nil
+	}
+
+	var object map[string]json.RawMessage
+	if target.Kind() == reflect.Struct && json.Unmarshal(text, &object) == nil {
+		for _, key := range slices.Sorted(maps.Keys(object)) {
+			field := typeOfKey(target, key)
+			if field == nil {
+				continue
+			}
+			if path, err := locate(object[key], field); err != nil {
+				return slices.Insert(path, 0, key), err
+			}
+		}
+		return nil, nil
+	}
+
+	if !json.Valid(text) {
+		return nil, nil
+	}
+	return nil, json.Unmarshal(text, reflect.New(target).Interface())
 }
 
 // checkKeys checks that every key in a decoded JSON value names a field of the matching struct.

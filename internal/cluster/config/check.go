@@ -138,7 +138,7 @@ func (d *decoder) checkRequired(key string) bool {
 	if d.hasError[key] || d.hasError[parentOf(key)] {
 		return false
 	}
-	d.failAt(key, "%v", errRequired)
+	d.failAt(key, "%v", wording{inFile: errRequired.Error(), inForm: "this is required"})
 	return false
 }
 
@@ -159,11 +159,17 @@ func checkUnique[T comparable](d *decoder, seen map[T]string, key string, value 
 }
 
 // where returns a key and its line number, for use in messages.
-func (d *decoder) where(key string) string {
+func (d *decoder) where(key string) wording {
+	cited := wording{inFile: key, inForm: "another entry"}
 	if at, ok := d.positions[key]; ok && !d.generated {
-		return fmt.Sprintf("%s on line %d", key, at.line)
+		cited.inFile = fmt.Sprintf("%s on line %d", key, at.line)
 	}
-	return key
+	return cited
+}
+
+// aside is like where, in parentheses that a form leaves out.
+func (d *decoder) aside(key string) wording {
+	return wording{inFile: fmt.Sprintf(" (%s)", d.where(key))}
 }
 
 // validHost reports whether host is an IP address or a well-formed host name.
@@ -227,10 +233,10 @@ func (d *decoder) checkCollision(others []listener, added listener) []listener {
 		}
 
 		if added.isNodePort || other.isNodePort {
-			d.failAt(added.key, "%s collides with %s (%s); use another port", added, other, d.where(other.key))
+			d.failAt(added.key, "%s collides with %s%s; use another port", added, other, d.aside(other.key))
 		} else {
-			d.failAt(added.key, "%s collides with %s (%s), because one node may lead both volumes; "+
-				"give each volume its own IP address to listen on", added, other, d.where(other.key))
+			d.failAt(added.key, "%s collides with %s%s, because one node may lead both volumes; "+
+				"give each volume its own IP address to listen on", added, other, d.aside(other.key))
 		}
 		break
 	}

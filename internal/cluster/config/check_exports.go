@@ -19,8 +19,8 @@ func (d *decoder) checkExports(exports []Export, key string) {
 
 		if pathKey := exportKey + ".path"; d.usable(pathKey) {
 			if firstKey := seen[export.Path]; firstKey != "" {
-				d.failAt(pathKey, "%s is already exported (%s); an export can have only one client list",
-					export.Path, d.where(firstKey))
+				d.failAt(pathKey, "%s is already exported%s; an export can have only one client list",
+					export.Path, d.aside(firstKey))
 			} else {
 				seen[export.Path] = pathKey
 			}
@@ -52,7 +52,8 @@ func (d *decoder) checkClients(clients []Client, key string) {
 		return
 	}
 	if len(clients) == 0 {
-		d.failAt(key, `no client could use this export; to allow all clients, write {match: "*", options: [ro]}`)
+		d.failAt(key, "no client could use this export; to allow all clients, %s",
+			wording{inFile: `write {match: "*", options: [ro]}`, inForm: "add the client *"})
 	}
 
 	for i, client := range clients {

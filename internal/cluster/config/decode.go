@@ -76,6 +76,7 @@ func (d *decoder) fail(at position, key, format string, args ...any) {
 		Column:  max(at.column, 1),
 		Key:     key,
 		Message: fmt.Sprintf(format, args...),
+		inForm:  formatForForm(format, args),
 	}
 	if at.line > 0 && at.line <= len(d.lines) {
 		problem.Source = strings.TrimRight(d.lines[at.line-1], "\r")

@@ -30,6 +30,9 @@
 //	flow      "true" if a struct, or each struct in a list, is one value on one line.
 //	diff      "-" if a change has no effect.
 //	stored    The SecretKind of a setting that takes secret:NAME in place of a file.
+//	topic     The heading under which the web page shows the setting. A struct with many settings,
+//	          such as a volume, needs one for each.
+//	common    "true" if most users need the setting. The page folds the others of a topic away.
 //	since     The cluster version that a setting of the cluster file needs, if it is newer than
 //	          release 1.0.
 //

@@ -17,6 +17,34 @@ type Error struct {
 	Key     string `json:"key,omitempty"` // path of the value, such as volumes[0].exports[1].path; may be empty
 	Message string `json:"message"`
 	Source  string `json:"source,omitempty"` // text of the offending line
+
+	// inForm is Message without the other keys and the flags that it cites. It is empty if the
+	// error was not made by a decoder.
+	inForm string
+}
+
+// ForForm returns the error for a user who has filled in a form, and so has seen neither keys nor
+// flags: the parts of Key, such as volumes, 0 and size, and a message that cites no others.
+func (e *Error) ForForm() (path []string, message string) {
+	isSeparator := func(r rune) bool { return r == '.' || r == '[' || r == ']' }
+	return strings.FieldsFunc(e.Key, isSeparator), cmp.Or(e.inForm, e.Message)
+}
+
+// wording is an argument of a message that reads differently in a form.
+type wording struct{ inFile, inForm string }
+
+// String returns the words for the user of a file or a command.
+func (w wording) String() string { return w.inFile }
+
+// formatForForm is like fmt.Sprintf, with the words for the user of a form.
+func formatForForm(format string, args []any) string {
+	args = slices.Clone(args)
+	for i, arg := range args {
+		if words, ok := arg.(wording); ok {
+			args[i] = words.inForm
+		}
+	}
+	return fmt.Sprintf(format, args...)
 }
 
 // Error returns "file:line:column: key: message", omitting unknown parts, followed by the source

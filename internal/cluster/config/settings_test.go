@@ -111,6 +111,24 @@ func TestDefaults(t *testing.T) {
 	}
 }
 
+// TestTopics keeps the web page from showing a long list of settings without headings.
+func TestTopics(t *testing.T) {
+	const mostWithoutTopics = 16
+
+	var check func(s *schema)
+	check = func(s *schema) {
+		for _, f := range s.fields {
+			if len(s.fields) > mostWithoutTopics && f.Tag.Get("topic") == "" {
+				t.Errorf("%v.%s needs the tag topic", s.defaults.Type(), f.Name)
+			}
+			if f.inner != nil {
+				check(f.inner)
+			}
+		}
+	}
+	check(schemaOf(reflect.TypeFor[Spec]()))
+}
+
 func TestSet(t *testing.T) {
 	for _, tt := range []struct{ flag, texts, want string }{
 		{"every", "1h 2h", "2h"},

@@ -55,95 +55,95 @@ type NodeSpec struct {
 // default settings, and keys that are missing from JSON also get their defaults.
 type VolumeSpec struct {
 	// Name is the name by which commands refer to the volume.
-	Name string `json:"name" required:"true" check:"name"`
+	Name string `json:"name" required:"true" check:"name" topic:"Identity"`
 	// Group is the failover group whose storage, such as DRBD or a shared disk, holds the volume.
 	// The volume then has one copy and is served by the node that runs the group.
-	Group string `json:"group,omitempty" check:"name" flag:"group group"`
+	Group string `json:"group,omitempty" check:"name" flag:"group group" topic:"Space"`
 	// Disk is the named disk that holds the volume on each node. The default is the data
 	// directory. After a change, the copies move there one at a time.
-	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: each node copies the whole volume to the other disk, which slows its clients meanwhile"`
+	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: each node copies the whole volume to the other disk, which slows its clients meanwhile" topic:"Space" common:"true"`
 	// Encryption says whether a copy needs encrypted storage. With required, a node gets a new copy
 	// only if its data directory and the volume's disk are known to be encrypted.
-	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need" warn:"=optional: copies may be placed on disks that are not encrypted"`
+	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need" warn:"=optional: copies may be placed on disks that are not encrypted" topic:"Copies"`
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
-	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`
+	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-" topic:"Migration"`
 	// CopyFrom is the old server, as HOST or HOST:PORT, whose exports `holdfast switch copy` copies
 	// into the volume. It has no effect after `holdfast switch`.
-	CopyFrom string `json:"copy_from,omitempty" check:"peer" diff:"-"`
+	CopyFrom string `json:"copy_from,omitempty" check:"peer" diff:"-" topic:"Migration"`
 	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
-	Copies int `json:"copies" default:"3" min:"1" flag:"copies number"`
+	Copies int `json:"copies" default:"3" min:"1" flag:"copies number" topic:"Copies" common:"true"`
 	// Nodes are the data nodes that hold a copy. By default, the cluster chooses.
-	Nodes []string `json:"nodes,omitempty" check:"name" flag:"nodes nodes"`
+	Nodes []string `json:"nodes,omitempty" check:"name" flag:"nodes nodes" topic:"Copies" common:"true"`
 	// Address is how clients find the leader.
-	Address Address `json:"address" required:"true"`
+	Address Address `json:"address" required:"true" topic:"Addresses" common:"true"`
 	// Listen is the IP address and port on which NFS is served. The default is port 2049 on the
 	// volume's address. A volume without an address that moves is mounted here.
-	Listen string `json:"listen" flag:"listen IP:PORT"`
+	Listen string `json:"listen" flag:"listen IP:PORT" topic:"Addresses"`
 	// NodePort is a port on which every data node serves the volume on its own addresses by
 	// forwarding to the leader.
-	NodePort uint16 `json:"node_port,omitempty" zero:"that only the leader serves it" flag:"node-port port" warn:"loss: clients that mounted a node's own address will lose access"`
+	NodePort uint16 `json:"node_port,omitempty" zero:"that only the leader serves it" flag:"node-port port" warn:"loss: clients that mounted a node's own address will lose access" topic:"Addresses"`
 	// Size is the amount of data that clients may store, such as 500GiB.
-	Size Size `json:"size" min:"1MiB" zero:"no limit" flag:"size" warn:"lower: writes will fail if the volume holds more than this"`
+	Size Size `json:"size" min:"1MiB" zero:"no limit" flag:"size" warn:"lower: writes will fail if the volume holds more than this" topic:"Space" common:"true"`
 	// Reserve is the space that every copy keeps free on its disk, so that the log keeps working.
 	// While less than this is free, writes that need space are refused.
-	Reserve Size `json:"reserve" default:"1GiB" min:"64MiB" flag:"reserve" warn:"higher: writes will fail while a node has less free space than this"`
+	Reserve Size `json:"reserve" default:"1GiB" min:"64MiB" flag:"reserve" warn:"higher: writes will fail while a node has less free space than this" topic:"Space"`
 	// ScrubRate is the amount of data per second that each copy reads and verifies in the
 	// background. Without a scrub, files are not defragmented either.
-	ScrubRate Size `json:"scrub_rate" default:"20MiB" min:"1MiB" zero:"no scrub" warn:"removal: damage will be found only when clients read it"`
+	ScrubRate Size `json:"scrub_rate" default:"20MiB" min:"1MiB" zero:"no scrub" warn:"removal: damage will be found only when clients read it" topic:"Copies"`
 	// RebuildRate is the amount of data per second that a copy may receive while it is being
 	// rebuilt, or read during a check.
-	RebuildRate Size `json:"rebuild_rate,omitempty" min:"1MiB" zero:"no limit" flag:"rebuild-rate"`
+	RebuildRate Size `json:"rebuild_rate,omitempty" min:"1MiB" zero:"no limit" flag:"rebuild-rate" topic:"Copies"`
 	// ClientState is the memory on each node for the clients' sessions, opens, locks and cached
 	// replies. One client address may use a quarter of it.
-	ClientState Size `json:"client_state,omitempty" default:"512MiB" min:"16MiB" warn:"lower: opens and locks will be refused if client state exceeds this"`
+	ClientState Size `json:"client_state,omitempty" default:"512MiB" min:"16MiB" warn:"lower: opens and locks will be refused if client state exceeds this" topic:"Clients"`
 	// Durability is where a majority of the copies must have a change before it is acknowledged.
 	// Memory is faster, but the last moments of acknowledged writes can be lost if most copies
 	// lose power at once.
-	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where"`
+	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where" topic:"Copies"`
 	// Delegations says where NFSv4 clients get read delegations: with auto, in the exports that no
 	// client may write; with old, Linux clients also get them for files that were neither changed
 	// nor locked for an hour; with read, everywhere. They save requests, but a writer may wait for
 	// an idle or dead holder.
-	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,old,read" flag:"delegations which" warn:"=old: the first change of an old file may wait 15 seconds or more for a client that has read it and is down"`
+	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,old,read" flag:"delegations which" warn:"=old: the first change of an old file may wait 15 seconds or more for a client that has read it and is down" topic:"Clients"`
 	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
 	// mount full paths regardless.
-	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount"`
+	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount" topic:"Clients"`
 	// Hostnames are the DNS names by which clients mount the volume, for its TLS certificate. The
 	// volume's addresses need not be listed.
-	Hostnames []string `json:"hostnames,omitempty" max:"64" check:"hostname" flag:"hostnames names" warn:"loss: clients that mounted a removed name with TLS will fail to reconnect"`
+	Hostnames []string `json:"hostnames,omitempty" max:"64" check:"hostname" flag:"hostnames names" warn:"loss: clients that mounted a removed name with TLS will fail to reconnect" topic:"Kerberos and TLS"`
 	// Principals are rules that map Kerberos principals to users, such as
 	// host/*@EXAMPLE.COM=backup. Every Kerberos request is compared with them.
-	Principals []string `json:"principals,omitempty" max:"256" check:"principal" flag:"principals rules"`
+	Principals []string `json:"principals,omitempty" max:"256" check:"principal" flag:"principals rules" topic:"Kerberos and TLS"`
 	// OwnerDomain is the domain of the owners' names that NFSv4 clients with Kerberos get, as
 	// `nfsidmap -d` prints it there. The default is the realm in lower case, and "none" gives them
 	// numbers.
-	OwnerDomain string `json:"owner_domain,omitempty" check:"hostname" flag:"owner-domain domain"`
+	OwnerDomain string `json:"owner_domain,omitempty" check:"hostname" flag:"owner-domain domain" topic:"Kerberos and TLS"`
 	// MustAnswer are addresses in the clients' network, such as a gateway, that every node probes
 	// several times a second. If the leader cannot reach them but another node can, that node
 	// takes over.
-	MustAnswer []string `json:"must_answer,omitempty" max:"4" flag:"must-answer addresses"`
+	MustAnswer []string `json:"must_answer,omitempty" max:"4" flag:"must-answer addresses" topic:"Failover"`
 	// Prefer are the nodes that should lead the volume, best first.
-	Prefer []string `json:"prefer,omitempty" check:"name" flag:"prefer nodes"`
+	Prefer []string `json:"prefer,omitempty" check:"name" flag:"prefer nodes" topic:"Failover" common:"true"`
 	// Failback is when the volume returns to a preferred node.
-	Failback Failback `json:"failback"`
+	Failback Failback `json:"failback" topic:"Failover" common:"true"`
 	// ClientLimits are the rates at which single clients may use the volume. The most specific
 	// match applies.
-	ClientLimits []ClientLimit `json:"client_limits,omitempty" max:"256" flow:"true"`
+	ClientLimits []ClientLimit `json:"client_limits,omitempty" max:"256" flow:"true" topic:"Clients"`
 	// AuditSize is the space that the audit log takes on each copy's disk before its oldest records
 	// are deleted.
-	AuditSize Size `json:"audit_size,omitempty" default:"1GiB" min:"4MiB" flag:"audit-size" warn:"lower: the oldest records of the audit log will be deleted"`
+	AuditSize Size `json:"audit_size,omitempty" default:"1GiB" min:"4MiB" flag:"audit-size" warn:"lower: the oldest records of the audit log will be deleted" topic:"Audit log"`
 	// AuditDays is the number of days for which the audit log should keep its records, at first 7.
 	// Losing a younger record raises an alert.
-	AuditDays int `json:"audit_days,omitempty" min:"1" max:"36500" zero:"that it stays as it is" since:"18" flag:"audit-days days"`
+	AuditDays int `json:"audit_days,omitempty" min:"1" max:"36500" zero:"that it stays as it is" since:"18" flag:"audit-days days" topic:"Audit log"`
 	// AuditTo is where each node with a copy also sends the records of the audit log.
-	AuditTo string `json:"audit_to,omitempty" enum:"journal,syslog" zero:"that they are only in its files" flag:"audit-to where" warn:"removal: the audit log will no longer be sent there"`
+	AuditTo string `json:"audit_to,omitempty" enum:"journal,syslog" zero:"that they are only in its files" flag:"audit-to where" warn:"removal: the audit log will no longer be sent there" topic:"Audit log"`
 	// Exports are the directories that clients can mount.
-	Exports []Export `json:"exports" required:"true"`
+	Exports []Export `json:"exports" required:"true" topic:"Clients"`
 	// Backups are the backup jobs, each with its own repository.
-	Backups []Backup `json:"backups,omitempty" max:"8" warn:"removal: no more backups will be made; the existing ones remain"`
+	Backups []Backup `json:"backups,omitempty" max:"8" warn:"removal: no more backups will be made; the existing ones remain" topic:"Protection"`
 	// Mirrors are the exports that are paired with one in another cluster.
-	Mirrors []Mirror `json:"mirrors,omitempty" max:"256" warn:"removal: the mirror's snapshots will be deleted, so it cannot be continued without a full copy"`
+	Mirrors []Mirror `json:"mirrors,omitempty" max:"256" warn:"removal: the mirror's snapshots will be deleted, so it cannot be continued without a full copy" topic:"Protection"`
 }
 
 // Values of VolumeSpec.Durability.

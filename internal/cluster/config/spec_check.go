@@ -70,7 +70,7 @@ func (d *decoder) checkVolumeSpec(volume *VolumeSpec, key string, seen *usedValu
 		d.checkExports(volume.Exports, key+".exports")
 		if volume.NFS4Root != "" && volume.Export(volume.NFS4Root) == nil {
 			d.failAt(key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; "+
-				"export it, or remove the setting (--nfs4-root '')", volume.NFS4Root)
+				"export it, or remove the setting%s", volume.NFS4Root, wording{inFile: " (--nfs4-root '')"})
 		}
 	}
 }
@@ -137,9 +137,10 @@ func (d *decoder) checkCopies(volume *VolumeSpec, key string) {
 	case !slices.Contains(validCopyCounts, volume.Copies):
 		d.failAt(key+".copies", "the number of copies must be 1, 2, 3 or 5, not %d", volume.Copies)
 	case pinned && volume.Copies != len(volume.Nodes):
-		d.failAt(key+".nodes", "%d copies (%s) require the same number of nodes, not %d; "+
-			"to place one copy on each listed node, remove copies",
-			volume.Copies, d.where(key+".copies"), len(volume.Nodes))
+		d.failAt(key+".nodes", "%d copies%s require the same number of nodes, not %d; "+
+			"to place one copy on each listed node, %s",
+			volume.Copies, d.aside(key+".copies"), len(volume.Nodes),
+			wording{inFile: "remove copies", inForm: "leave the number of copies empty"})
 	}
 }
 
@@ -178,7 +179,7 @@ func (d *decoder) checkPlacement(key string, nodes, prefer []string, failback Fa
 			entryKey := fmt.Sprintf("%s.prefer[%d]", key, i)
 			if !d.hasError[entryKey] && !slices.Contains(nodes, name) {
 				problem := label + " is not allowed on node %q"
-				listIntroduction := d.where(key+".nodes") + " lists"
+				listIntroduction := wording{inFile: d.where(key+".nodes").inFile + " lists", inForm: "its nodes are"}
 				d.failUnknownNode(entryKey, name, nodes, problem, listIntroduction)
 			}
 		}
@@ -187,14 +188,15 @@ func (d *decoder) checkPlacement(key string, nodes, prefer []string, failback Fa
 	automatic := failback.Policy == FailbackAuto && d.usable(key+".failback.policy")
 	nonePreferred := len(prefer) == 0 && !d.hasError[key+".prefer"]
 	if automatic && nonePreferred {
-		d.failAt(key+".failback.policy", "there is no node to fail back to; list one in prefer")
+		d.failAt(key+".failback.policy", "there is no node to fail back to; %s",
+			wording{inFile: "list one in prefer", inForm: "choose a preferred node first"})
 	}
 }
 
 // failUnknownNode records an error for a node name that is not among the known names. The last two
 // arguments are the message, as a format string with one verb for the name, and the phrase that
 // introduces the list of known names.
-func (d *decoder) failUnknownNode(key, name string, known []string, problem, introduction string) {
+func (d *decoder) failUnknownNode(key, name string, known []string, problem string, introduction wording) {
 	text := fmt.Sprintf(problem, name)
 	if meant := nearest(name, known); meant != "" {
 		d.failAt(key, "%s; did you mean %q?", text, meant)

@@ -75,7 +75,8 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 			checker.failAt(key, "node %q not found; no nodes have joined", name)
 			return
 		}
-		checker.failUnknownNode(key, name, nodes, "node %q not found", "the nodes are" /* introduction */)
+		introduction := wording{inFile: "the nodes are", inForm: "the nodes are"}
+		checker.failUnknownNode(key, name, nodes, "node %q not found", introduction)
 	}
 
 	for i := range s.Nodes {

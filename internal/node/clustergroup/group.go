@@ -434,6 +434,11 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 		case err == nil:
 			err = g.awaitIndex(limited, result.Index)
 			return result, err
+		case result.Code == cluster.CodeConflict && g.Leader() != 0:
+			// The leader has refused a forwarded command. The caller can only plan it again once
+			// this node has the change that was in its way.
+			_ = g.awaitIndex(limited, result.Index)
+			return result, err
 		case !shouldRetry(limited, err):
 			return result, err
 		}

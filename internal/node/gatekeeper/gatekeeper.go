@@ -197,7 +197,7 @@ func (g *Gatekeeper) checkNotForgeable(peer identity.Peer, needed right.Right) e
 		return nil
 	}
 	return api.Errorf(http.StatusForbidden, "your certificate is from release 1.0, and can only read since the "+
-		"cluster has replaced its keys: get a new one with `holdfast cert create` on a node")
+		"cluster has replaced its keys: get a new one with `holdfast cert add` on a node")
 }
 
 func errNotRecorded(peer identity.Peer) error {

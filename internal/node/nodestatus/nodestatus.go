@@ -73,6 +73,8 @@ type Config struct {
 	JobFaults func(volume uint32) []api.Fault
 	// PageURL returns the address of the node's web page, or "".
 	PageURL func() string
+	// NameOwners adds the names of users and Unix groups to a status, without waiting.
+	NameOwners func(*api.Status)
 }
 
 // Collector assembles the status of one node. It is safe for concurrent use.
@@ -106,6 +108,7 @@ func (c *Collector) Collect(ctx context.Context, local, brief bool) api.Status {
 
 	status.Time = c.cfg.Platform.Now()
 	if !local {
+		c.cfg.NameOwners(&status)
 		alert.Fill(&status)
 		status.Tolerance = report.Tolerance(&status)
 		status.Checklist = report.Checklist(state, &status)

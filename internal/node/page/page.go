@@ -36,6 +36,8 @@ type Config struct {
 	Clock    clock.Clock
 	Problems *report.Problems
 	Log      *slog.Logger
+	// SetPassword is web.Config.SetPassword.
+	SetPassword func(ctx context.Context, password string) (api.Change, error)
 }
 
 // Page is the node's web page. It is safe for concurrent use.
@@ -78,6 +80,7 @@ func New(cfg Config) *Page {
 		Login:        cfg.Login,
 		State:        cfg.Cluster.State,
 		Do:           cfg.Cluster.Do,
+		SetPassword:  cfg.SetPassword,
 		Certificates: p.certificates,
 		Port:         port,
 		Log:          cfg.Log,

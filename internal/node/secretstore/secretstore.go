@@ -201,7 +201,7 @@ func checkValue(kind config.SecretKind, value string) error {
 }
 
 func checkMirrorCertificate(bundle string) error {
-	const remedy = "get one from the other cluster with `holdfast cert create NAME --mirror`"
+	const remedy = "get one from the other cluster with `holdfast cert add NAME --mirror`"
 	creds, err := identity.ParseBundle([]byte(bundle))
 	switch {
 	case err != nil:

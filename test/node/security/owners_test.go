@@ -181,3 +181,42 @@ func TestOwnerCannotRemoveKeyOfLockedBackups(t *testing.T) {
 		c.Must(err)
 	})
 }
+
+// TestOwnPassword lets a viewer change its password, which must not help it to keep its access.
+func TestOwnPassword(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewSite(t, nodetest.TwoAndWitness, nil)
+		ctx := c.Context()
+		root := c.Nodes[0].API()
+		certificate := issueAdmin(c, time.Hour)
+		_, err := dialAs(c, certificate).AddUser(ctx, api.UserRequest{Name: "x", Password: "first password"})
+		c.Must(err)
+		_, err = root.AddUser(ctx, api.UserRequest{Name: "y", Password: "first password"})
+		c.Must(err)
+
+		host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+		change := func(name, login, old, next string) error {
+			return postInSession(c, "https://"+host+":7423", fmt.Sprintf(`{"name":%q,"password":%q}`, name, login),
+				"/v1/session/password", fmt.Sprintf(`{"old_password":%q,"password":%q}`, old, next), new(api.Change))
+		}
+		err = change("x", "first password", "a wrong guess", "second password")
+		nodetest.WantRefusal(t, "a wrong old password", err, `403 Forbidden`)
+		err = change("x", "first password", "first password", "short")
+		nodetest.WantRefusal(t, "a short password", err, `"key":["password"]`)
+		c.Must(change("x", "first password", "first password", "second password"))
+		c.Must(change("x", "second password", "second password", "third password"))
+
+		users, err := root.Users(ctx)
+		if err != nil || users[0].Role != api.UserViewer {
+			t.Errorf("got the users %v, %v; want x to remain a viewer", users, err)
+		}
+		revoked, err := root.Revoke(ctx, certificate.Self().Serial, api.RevokeOptions{})
+		if err != nil || strings.Join(revoked.Also, ", ") != "user x" {
+			t.Errorf("revoking the certificate that has added the user: got %q, %v; want user x", revoked.Also, err)
+		}
+
+		c.Rotate(api.RotateRequest{})
+		err = change("y", "first password", "first password", "second password")
+		nodetest.WantRefusal(t, "a password from before a rotation", err, "older than the cluster's keys")
+	})
+}
