@@ -336,7 +336,8 @@ func TestLargeCluster(t *testing.T) {
 	browser.Await("[aria-label='List of mirrors']", `/data.*read-only.*40.*ok`)
 
 	browser.Click("Settings")
-	browser.Click("Change idle_policy")
+	browser.Click("Rarely needed settings")
+	browser.Click("Change Idle policy")
 	browser.Choose("Idle policy", "close")
 	browser.Await("dialog", "What to do with idle clients")
 	browser.Click("Cancel")

@@ -89,7 +89,7 @@ func TestFailures(t *testing.T) {
 
 // views lists every view with a pattern for what the demo's cluster shows there.
 var views = []struct{ name, address, shows string }{
-	{"overview", "", `OK.*What is missing.*Latest events`},
+	{"overview", "", `OK.*Capacity.*iB available.*% full.*Throughput.*written \d.*What is missing.*Latest events`},
 	{"volumes", "volumes", `demo.*safe.*vault`},
 	{"exports", "exports", `/home.*/media`},
 	{"groups", "groups", `No failover groups`},
@@ -118,7 +118,7 @@ var views = []struct{ name, address, shows string }{
 	{"volume-history", "volumes/demo/history", `written \d.*median \d.*stored \d`},
 	{"volume-events", "volumes/demo/events", `Failovers and moves.*Volume demo`},
 	{"audit", "volumes/demo/audit", `remove.*chapter-2.tex`},
-	{"volume-settings", "volumes/demo/settings", `Scrub rate.*20MiB`},
+	{"volume-settings", "volumes/demo/settings", `Space.*no limit.*Copies.*chosen by the cluster.*Rarely needed`},
 	{"node", "nodes/a", `east.*Data directory`},
 	{"node-history", "nodes/b/history", `CPU.*used \d.*Memory.*per flush \d.*received \d`},
 	{"node-events", "nodes/b/events", `north`},
@@ -138,6 +138,9 @@ func TestViews(t *testing.T) {
 	for _, view := range views {
 		page.visit(view.address)
 		page.Await("main", view.shows)
+		if view.name != "groups" && strings.Contains(strings.ToLower(page.Text("main")), "failover group") {
+			t.Errorf("%s speaks of failover groups, of which the cluster has none", view.name)
+		}
 		page.Audit(view.name)
 	}
 

@@ -46,12 +46,13 @@ func createVolume(page console) {
 	page.Fill("Path", "/my files")
 	page.Fill("Client 1", "127.0.0.0/8")
 	page.Click("Review")
-	page.Await("dialog [role=status]", "nonsense")
+	page.awaitProblem("Address", "nonsense")
+	page.Audit("refused")
 	page.Fill("Address", page.site.address(1))
 	page.Audit("create")
 	page.Click("Review")
 	page.Await("dialog", "No client will be able to write")
-	page.confirm(`volume create projects --listen \S+ --export '/my files' --client 127.0.0.0/8:rw`,
+	page.confirm(`volume add projects --listen \S+ --export '/my files' --client 127.0.0.0/8:rw`,
 		"Create", `is served.*mount -t nfs .* '127.0.1.1:/my files'`)
 
 	page.follow("projects", "Exports", "Add an export")
@@ -71,7 +72,7 @@ func protectVolume(page console) {
 	page.save("snapshots.*daily=7", `export set projects /reports --snapshots daily=7,weekly=4 --audit changes`)
 	page.Click("Take a snapshot of /reports")
 	page.Fill("Name", "monday")
-	page.confirm(`snapshot create projects /reports monday`, "Take it", "snapshot/monday")
+	page.confirm(`snapshot add projects /reports monday`, "Take it", "snapshot/monday")
 
 	repository := filepath.Join(filepath.Dir(page.site.binary), "backups")
 	page.site.check(os.Mkdir(repository, 0o700))
@@ -84,7 +85,7 @@ func protectVolume(page console) {
 	page.Click("Review")
 	page.Await("dialog .diff", "backup nightly")
 	page.Audit("review")
-	page.confirm(`backup set projects nightly --repository \S+ --key-file secret:\S+ --every 48h --keep \S+`,
+	page.confirm(`backup add projects nightly --repository \S+ --key-file secret:\S+ --every 48h --keep \S+`,
 		"Add", "was added")
 	page.Click("Back up now with nightly")
 	page.confirm(`backup run projects nightly`, "Back up now", `has \d+ files`)
@@ -105,10 +106,10 @@ func protectVolume(page console) {
 	page.Fill("Location", repository)
 	page.Choose("Encryption", "new")
 	page.follow("I have saved the key outside this cluster", "Review", "Add")
-	page.Await("dialog [role=status]", "wrong key")
+	page.Await("dialog .problem", "wrong key")
 	page.Fill("Key", key)
 	page.Click("Review")
-	page.confirm(`backup set projects nightly .*`, "Add", "was added")
+	page.confirm(`backup add projects nightly .*`, "Add", "was added")
 }
 
 const password = "correct horse battery"
@@ -129,7 +130,7 @@ func addUserAndNotification(page console) {
 	page.Choose("Send by", "webhook")
 	page.Fill("URL", hook.URL+secretPath)
 	page.Click("Review")
-	page.confirm(`alert add chat --webhook-file secret:\S+`, "Add", "now go to chat")
+	page.confirm(`alert add chat --webhook -`, "Add", "now go to chat")
 	page.follow("Settings", "Send a test to chat")
 	page.confirm(`alert test chat`, "Send", "Sent 3 messages")
 	if got := messages.Load(); got < 3 {
@@ -161,7 +162,7 @@ func restoreFiles(page console, mount *nfsclient.V4) {
 	page.logIn("helpdesk", password)
 
 	page.follow("Protection", "Restore a file", "/reports", "budget.txt")
-	page.Await("main", `user 1000 on client 127\S+ removed it`)
+	page.Await("main", `user 1000( \(\S+\))? on client 127\S+ removed it`)
 	page.Click("Restore")
 	page.confirm(`.*restore projects /reports/budget.txt --snapshot \S+`, "Restore", "Restored /reports/budget.txt")
 	site.expectFile(mount, "budget.txt", "first draft")
@@ -328,22 +329,22 @@ func changeSettings(page console) {
 	// A colleague's change of another setting stays. One of the same setting is a conflict.
 	page.visit("volumes/demo/settings")
 	page.follow("More for demo", "Edit settings of demo", "More settings")
-	page.Fill("Prefer", "a, b")
+	page.Fill("Preferred nodes", "a, b")
 	page.Audit("all-settings")
 	meanwhile("--rebuild-rate=70MiB")
 	page.save(`^[^\n]*prefer[^›]*$`, `volume set demo --prefer a,b`)
-	page.Await("main", "Rebuild rate.*70MiB")
-	page.Click("Change rebuild_rate")
+	page.Await("main", "Rebuild rate.*70 MiB per second")
+	page.Click("Change Rebuild rate")
 	page.Fill("Rebuild rate", "80MiB")
 	meanwhile("--rebuild-rate=90MiB")
 	page.Click("Review")
-	page.Await("dialog [role=status]", "has changed since")
-	page.follow("Cancel", "Change rebuild_rate")
+	page.awaitProblem("Rebuild rate", "has changed since")
+	page.follow("Cancel", "Change Rebuild rate")
 	page.Fill("Rebuild rate", "")
 	page.save("90MiB", `volume set demo --rebuild-rate none`)
 
 	// This setting has no flag, and turning it off is harmful.
-	page.Click("Change scrub_rate")
+	page.follow("Rarely needed settings", "Change Scrub rate")
 	page.Fill("Scrub rate", "none")
 	page.Click("Review")
 	page.Await("dialog", "only when clients read it.*change scrub_rate in")
@@ -358,7 +359,7 @@ func changeSettings(page console) {
 
 	page.follow("More for /data", "Set a quota in /data")
 	page.Choose("Applies to", "user")
-	page.Fill("ID", "1000")
+	page.Fill("User", "1000")
 	page.Fill("Size", "1GiB")
 	page.save("1GiB", `quota set demo /data --user 1000 --size 1GiB`)
 
@@ -399,7 +400,7 @@ func checkInBackground(page console) {
 func useSnapshots(page console) {
 	page.follow("Exports", "/data", "Take a snapshot of /data")
 	page.Fill("Name", "first")
-	page.confirm(`snapshot create demo /data first`, "Take it", "snapshot/first")
+	page.confirm(`snapshot add demo /data first`, "Take it", "snapshot/first")
 
 	page.Click("Clone first")
 	page.Fill("Path of the clone", "/copy")
@@ -409,7 +410,7 @@ func useSnapshots(page console) {
 	page.confirm(`snapshot rollback demo /data first`, "Roll back", "before-rollback.* has the previous state")
 	page.follow("More for first", "Delete first")
 	page.typeName("first")
-	page.confirm(`snapshot delete demo /data first`, "Delete", "Deleted 1 snapshot")
+	page.confirm(`snapshot remove demo /data first`, "Delete", "Deleted 1 snapshot")
 
 	page.follow("Exports", "More for /copy", "Remove /copy")
 	page.typeName("/copy")
@@ -428,14 +429,14 @@ func setUpMirror(page console) {
 	page.visit("volumes/far/protection")
 	page.Click("Issue a certificate")
 	page.Fill("Name of the other cluster", "near")
-	page.submit(`cert create near --mirror --out near.pem`, "Issue", "not shown again")
+	page.submit(`cert add near --mirror --out near.pem`, "Issue", "not shown again")
 	var certificate string
 	page.Eval(`return document.querySelector("dialog textarea").value`, &certificate)
 	page.follow("Close", "Add a mirror")
 	page.Fill("Export", "/data")
 	page.Fill("Accept changes from", "near")
 	page.Click("Review")
-	page.confirm(`mirror set far /data --accept near`, "Add", "was added")
+	page.confirm(`mirror add far /data --accept near`, "Add", "was added")
 	page.follow("More for the mirror of /data", "Make read-only /data")
 	page.typeName("/data")
 	page.confirm(`mirror demote far /data`, "Make read-only", "is read-only")
@@ -449,7 +450,7 @@ func setUpMirror(page console) {
 	page.Fill("To volume", "far")
 	page.Audit("mirror")
 	page.Click("Review")
-	page.confirm(`mirror set demo /data --to \S+ --certificate-file secret:\S+ --to-volume far`, "Add", "was added")
+	page.confirm(`mirror add demo /data --to \S+ --certificate-file secret:\S+ --to-volume far`, "Add", "was added")
 	page.follow("More for the mirror of /data", "Send now /data")
 	page.confirm(`mirror sync demo /data`, "Send now", "were sent")
 
@@ -458,7 +459,7 @@ func setUpMirror(page console) {
 	page.confirm(`mirror remove demo /data`, "Remove", "was saved")
 	page.follow("Volumes", "More for far", "Delete the volume far")
 	page.typeName("far")
-	page.confirm(`volume delete far`, "Delete the volume", "was deleted")
+	page.confirm(`volume remove far`, "Delete the volume", "was deleted")
 }
 
 func manageAccess(page console) {
@@ -506,7 +507,7 @@ func manageDisks(page console) {
 
 	pullOut()
 	plugIn()
-	page.Await("[aria-label='List of disks']", "big.*failed")
+	page.Await("[aria-label='List of disks']", "big.*absent")
 	page.Audit("failed-disk")
 	page.follow("More for disk big", "Replace disk big", "Review")
 	page.typeName("big")
@@ -535,8 +536,8 @@ func manageNodes(page console) {
 
 	page.follow("More for node c", "Remove node c")
 	page.typeName("c")
-	page.submit(`node remove c --no-wait`, "Remove", "force")
-	page.follow("More settings", "Force")
+	page.submit(`node remove c --no-wait`, "Remove", "“Force”")
+	page.Click("Force")
 	page.confirm(`node remove c --no-wait --force`, "Remove", "Node c (was|is being) removed")
 	page.Await("main", "2 nodes")
 }
@@ -546,7 +547,7 @@ func lockSnapshot(page console) {
 	page.visit("volumes/demo/exports?path=/data")
 	page.Click("Take a snapshot of /data")
 	page.Fill("Name", "evidence")
-	page.confirm(`snapshot create demo /data evidence`, "Take it", "snapshot/evidence")
+	page.confirm(`snapshot add demo /data evidence`, "Take it", "snapshot/evidence")
 
 	page.follow("More for evidence", "Lock evidence")
 	page.Await("dialog", "For 3[01] days, until") // daylight saving time may end meanwhile

@@ -144,6 +144,17 @@ func (c console) typeName(name string) {
 	c.Fill("To confirm, type "+name, name)
 }
 
+// awaitProblem waits until the field with the given label is marked as invalid, and is described
+// by a message that matches a pattern and cites neither keys nor flags.
+func (c console) awaitProblem(label, pattern string) {
+	c.t.Helper()
+	const marked = "dialog .field:has([aria-invalid])"
+	c.Await(marked, "(^|\n)"+regexp.QuoteMeta(label)+"\n.*"+pattern)
+	if text := c.Text("dialog .problem, dialog [role=status]"); regexp.MustCompile(`\[\d+\]|--`).MatchString(text) {
+		c.t.Errorf("the refusal speaks of keys or flags:\n%s", text)
+	}
+}
+
 // submit checks the dialog's command, presses its button, and waits for the result.
 func (c console) submit(command, button, result string) {
 	c.t.Helper()

@@ -15,10 +15,16 @@ var unreachable = map[string]string{
 	"Exports": "Config has the exports of all volumes",
 	"Health":  "it is the part of Status that a provisioner may see",
 	"History": "VolumeHistory has the last hour too",
-	"Inspect": "the dry run of Apply includes it",
+	"Inspect": "the dry run of Edit includes it",
 	"OpenAPI": "the page fetches it by its path, to learn the paths of the others",
-	"SetNode": "Apply changes the same settings, and has a dry run for the review",
 	"Volumes": "Status and Config have the same, without every client",
+
+	// Edit changes the same settings, without sending the others.
+	"Apply":        "it replaces the whole configuration",
+	"SetNode":      "it has no dry run for the review",
+	"UpdateExport": "it replaces a whole export",
+	"UpdateGroup":  "it replaces a whole failover group",
+	"UpdateVolume": "it replaces a whole volume",
 
 	// Only programs need these.
 	"CreateLink":  "it is the way into the page; colleagues get a user",

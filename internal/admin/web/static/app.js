@@ -3,11 +3,12 @@
 import { html, render, useContext, useEffect, useMemo, useRef, useState } from "./base/lib.js";
 import { loadDeclarations, logIn, op, send, signals, usePoll } from "./base/api.js";
 import { byName, duration, list, time } from "./base/format.js";
+import { loadNetworks } from "./base/known.js";
 import { useListener, useRoute } from "./base/route.js";
 import { Act, Dialog } from "./parts/dialog.js";
 import { Field } from "./parts/form.js";
 import { Badge, Cluster, Loading, Note, Tabs, isolated } from "./parts/parts.js";
-import { finalizeUpgrade } from "./actions/cluster.js";
+import { changeOwnPassword, finalizeUpgrade } from "./actions/cluster.js";
 import { View, locate, sections } from "./views/index.js";
 
 // A status is old after this many milliseconds even if no request has failed, as after sleep.
@@ -125,6 +126,7 @@ function Frame({ session, onLogOut }) {
   const status = useMemo(() => inOrder(data), [data]);
   const [dialogs, open] = useDialogs();
   const age = useAge(at ?? Date.now());
+  useEffect(() => void loadNetworks(), []);
 
   // Browsers delay the timers of a hidden tab, so age alone means nothing there.
   const old = Boolean(error) || (age > maxAge && !document.hidden);
@@ -157,6 +159,7 @@ function Frame({ session, onLogOut }) {
         <div class="tools">
           ${severity && key && html`<${Health} severity=${severity} />`}
           <span class="muted wide account">${session.name}<br />${session.role}${onNode}</span>
+          ${session.has_password && status && html`<${Act} action=${changeOwnPassword(session)} label="Password" />`}
           <button onClick=${onLogOut}>Log out</button>
         </div>
       </header>

@@ -1,7 +1,7 @@
 // The actions on the cluster as a whole: notifications, users, secrets, maintenance and upgrades.
 
 import { html } from "../base/lib.js";
-import { op, schemas } from "../base/api.js";
+import { changePassword, invalidField, op, schemas } from "../base/api.js";
 import { noFlag } from "../base/fields.js";
 import { count, list } from "../base/format.js";
 import { Command } from "../parts/parts.js";
@@ -13,22 +13,37 @@ const ways = [
   ["command", "A program on the nodes"],
 ];
 
+const withSubmissionPort = (server) => (server.includes(":") ? server : `${server}:587`);
+
 /**
  * channelFields returns the layouts for a channel. `wayOf` gets the way of sending from the draft.
  */
-function channelFields(wayOf) {
+function channelFields(wayOf, isNew) {
   const onlyFor = (way) => ({ required: true, when: (draft) => wayOf(draft) === way });
   const mail = {
-    to: { hint: "" },
-    from: { hint: "" },
-    server: { example: "smtp.example.com:587", hint: "" },
-    password_file: { label: "The user's password", when: ({ user }) => user },
+    to: { hint: "", example: "ops@example.com" },
+    from: { hint: "", example: "nfs@example.com" },
+    server: { example: "smtp.example.com", hint: "Without a port, it is 587.", complete: withSubmissionPort },
+    tls: {
+      label: "Encryption",
+      hint: "",
+      options: [
+        ["", "As is usual for the port"],
+        ["starttls", "STARTTLS"],
+        ["implicit", "TLS from the start"],
+        ["none", "None"],
+      ],
+    },
+    user: { hint: "Only if the mail server asks for a login." },
+    password_file: { label: "The user's password", directory: "notify", when: ({ user }) => user },
   };
+  const newURL = { onlyNew: true, flags: () => ["--webhook", "-"] };
+  const url = { label: "Its address", directory: "notify", ...(isNew && newURL) };
   return {
     name: { ...noFlag, hint: "", example: "on-call" },
     severity: { label: "Least severity", hint: "With attention, all alerts are sent." },
     mail: { ...onlyFor("mail"), hint: "", fields: mail },
-    webhook: { ...onlyFor("webhook"), hint: "", fields: { url_file: { label: "Its address" } } },
+    webhook: { ...onlyFor("webhook"), hint: "The cluster stores the URL as a secret.", fields: { url_file: url } },
     command: onlyFor("command"),
   };
 }
@@ -41,7 +56,6 @@ function appendChannel(settings, { way: _chosen, ...channel }) {
 
 export const addChannel = () => ({
   ...modifying(inCluster(), appendChannel),
-  operation: op.Apply,
   label: "Add a notification",
   title: "Add a notification",
   confirm: "Add",
@@ -49,15 +63,15 @@ export const addChannel = () => ({
   schema: schemas.Channel,
   layout: {
     first: ["name", "way", "mail", "webhook", "command", "severity"],
-    fields: { ...channelFields(({ way }) => way), way: { ...noFlag, label: "Send by", options: ways } },
+    fields: { ...channelFields(({ way }) => way, true), way: { ...noFlag, label: "Send by", options: ways } },
   },
   command: ({ name }) => ["alert", "add", name],
+  takesSecrets: ({ way }) => way === "webhook",
   result: (_change, { name }) => `alerts now go to ${name}. Send a test under Settings to see that they arrive`,
 });
 
 export const editChannel = (channel) => ({
   ...editing(inItem(inCluster(), "notify", "name", channel.name)),
-  operation: op.Apply,
   label: "Edit",
   about: channel.name,
   subject: channel.name,
@@ -69,7 +83,6 @@ export const editChannel = (channel) => ({
 
 export const removeChannel = ({ name }) => ({
   ...removing(inCluster(), "notify", "name", name),
-  operation: op.Apply,
   about: name,
   title: `Remove the notification ${name}`,
   effect: "clients notice nothing",
@@ -167,6 +180,32 @@ export const changeCredential = (user) => ({
   result: (changed) => (changed.token ? userResult(changed) : `user ${user.name} has the new password`),
 });
 
+/** changeOwnPassword is for a session that a password has started. */
+export function changeOwnPassword({ name }) {
+  function send({ repeated, ...passwords }) {
+    if (repeated !== passwords.password) throw invalidField("repeated", "this differs from the new password");
+    return changePassword(name, passwords);
+  }
+
+  const password = { kind: "password", required: true };
+  const fields = {
+    old_password: { ...password, label: "Present password", attributes: { autocomplete: "current-password" } },
+    password: { ...password, label: "New password", hint: "At least ten characters." },
+    repeated: { ...password, label: "Repeat the new password" },
+  };
+  return {
+    label: "Change password",
+    title: `Change the password of ${name}`,
+    confirm: "Change it",
+    effect: "you stay logged in here. Your sessions in other browsers end",
+    schema: { type: "object" },
+    layout: { fields },
+    command: false,
+    send,
+    result: () => "your password was changed",
+  };
+}
+
 export const removeUser = (user) => ({
   operation: op.RemoveUser.of(user.name),
   label: "Remove",
@@ -254,16 +293,27 @@ export const endMaintenance = () => ({
   result: () => "maintenance has ended",
 });
 
+function timeZoneField() {
+  const own = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  return {
+    hint: `Snapshot schedules and backup jobs follow it. Your browser is in ${own}.`,
+    suggestions: [...new Set([own, "UTC", ...Intl.supportedValuesOf("timeZone")])],
+  };
+}
+
 export const editCluster = (status) => ({
   ...editing(inCluster()),
-  operation: op.Apply,
   label: "Edit settings",
   about: "of the cluster",
   subject: status.cluster,
   title: `Settings of cluster ${status.cluster}`,
   effect: "clients stay mounted. The review warns of any change that can harm them",
   schema: schemas.Spec,
-  layout: { omit: ["cluster", "nodes", "volumes", "groups", "notify"] },
+  layout: {
+    omit: ["cluster", "nodes", "volumes", "groups", "notify"],
+    first: ["time_zone"],
+    fields: { time_zone: timeZoneField(), tick: { label: "Shortest interval between heartbeats" } },
+  },
 });
 
 export const finalizeUpgrade = (status) => ({

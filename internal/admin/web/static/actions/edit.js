@@ -1,10 +1,10 @@
 // What the actions that edit the configuration have in common.
 //
 // A place is a function that fetches the configuration. It returns the `settings` of one volume,
-// export, group or the cluster, and a function `save` that sends them back after they were
-// modified.
+// export, node, group or the cluster, and the `key` that leads to them. After they were modified,
+// only the differences are sent.
 
-import { op } from "../base/api.js";
+import { invalidField, op } from "../base/api.js";
 import { same } from "../base/fields.js";
 
 /** existing returns the item whose `key` has the given value, or throws an error. */
@@ -14,31 +14,57 @@ function existing(items, key, value) {
   return item;
 }
 
-export const inCluster = () => async () => {
-  const { spec, revision } = await op.Config.call();
-  // The user confirms harmful changes in the review.
-  return { settings: spec, save: (options) => op.Apply.call({ spec, base: revision, confirm: true, ...options }) };
+export const inCluster = () => async () => ({ settings: (await op.Config.call()).spec, key: [] });
+
+/** inItem narrows a place to the item of one of its lists whose `itemKey` has the given value. */
+export const inItem = (place, listKey, itemKey, value) => async () => {
+  const { settings, key } = await place();
+  return { settings: existing(settings[listKey], itemKey, value), key: [...key, listKey, value] };
 };
 
-const inList = (listKey, operation, name) => async () => {
-  const config = await op.Config.call();
-  const spec = existing(config.spec[listKey], "name", name);
-  return { settings: spec, save: (options) => operation.of(name).call({ spec, base: config.revision, ...options }) };
-};
-
-export const inVolume = (name) => inList("volumes", op.UpdateVolume, name);
-export const inGroup = (name) => inList("groups", op.UpdateGroup, name);
+export const inVolume = (name) => inItem(inCluster(), "volumes", "name", name);
+export const inGroup = (name) => inItem(inCluster(), "groups", "name", name);
 
 export const inExport = (volume, path) => async () => {
-  const request = await op.Export.of(volume).call({ path });
-  return { settings: request.export, save: (options) => op.UpdateExport.of(volume).call({ ...request, ...options }) };
+  const { export: settings } = await op.Export.of(volume).call({ path });
+  return { settings, key: ["volumes", volume, "exports", path] };
 };
 
-/** inItem narrows a place to the item of one of its lists whose `key` has the given value. */
-export const inItem = (place, listKey, key, value) => async () => {
-  const { settings, save } = await place();
-  return { settings: existing(settings[listKey], key, value), save };
+/** inNode is the place of a node, which the configuration lists only if it has any setting. */
+export const inNode = (name) => async () => {
+  const { spec } = await op.Config.call();
+  return { settings: spec.nodes?.find((node) => node.name === name) ?? { name }, key: ["nodes", name] };
 };
+
+/** itemKeys has the lists whose items are edited one by one, each with the key that names them. */
+const itemKeys = { notify: "name", exports: "path", backups: "name", mirrors: "export", client_limits: "match" };
+
+const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** editsOf returns the edits that turn one value of the setting at `key` into another. */
+function editsOf(key, was, value) {
+  if (same(was, value)) return [];
+
+  const itemKey = itemKeys[key.at(-1)];
+  if (itemKey && [was ?? [], value ?? []].every((list) => Array.isArray(list) && list.every(isObject))) {
+    const byName = (list) => new Map(list?.map((item) => [item[itemKey], item]));
+    const [old, next] = [byName(was), byName(value)];
+
+    // An item with the name of another would replace it.
+    if (next.size < value?.length) throw invalidField(itemKey, "this exists already");
+    return editsOfParts(key, old, next);
+  }
+
+  if (isObject(was) && isObject(value)) {
+    return editsOfParts(key, new Map(Object.entries(was)), new Map(Object.entries(value)));
+  }
+  return [{ key, value, was, new: was === undefined }];
+}
+
+function editsOfParts(key, old, next) {
+  const parts = new Set([...old.keys(), ...next.keys()]);
+  return [...parts].flatMap((part) => editsOf([...key, part], old.get(part), next.get(part)));
+}
 
 const maxTries = 10;
 const pause = (milliseconds) => new Promise((done) => setTimeout(done, milliseconds));
@@ -49,12 +75,14 @@ const pause = (milliseconds) => new Promise((done) => setTimeout(done, milliseco
  */
 export function modifying(place, modify) {
   async function send(values, { dryRun, before }) {
-    // A provisioner may change the configuration at any moment.
+    // The node refuses an edit of a setting that has changed since it was fetched.
     for (let tries = 1; ; tries++) {
-      const { settings, save } = await place();
+      const { settings, key } = await place();
+      const fetched = structuredClone(settings);
       const options = modify(settings, values, before);
       try {
-        return await save({ ...options, dry_run: dryRun || undefined });
+        const edits = editsOf(key, fetched, settings);
+        return await op.Edit.call({ edits, ...options, dry_run: dryRun || undefined });
       } catch (error) {
         if (error.code !== "outdated" || tries === maxTries) throw error;
       }
@@ -63,7 +91,7 @@ export function modifying(place, modify) {
   }
 
   const result = (change) => (change.changes ? "the change was saved" : "nothing was changed");
-  return { send, result, preview: true, confirm: "Save" };
+  return { operation: op.Edit, send, result, preview: true, confirm: "Save" };
 }
 
 /**
@@ -82,7 +110,7 @@ export function editing(place, adjust) {
     const changed = Object.keys({ ...before, ...values }).filter((key) => !same(before[key], values[key]));
     for (const key of changed) {
       if (!same(settings[key], original[key])) {
-        throw new Error(`the setting ${key} has changed since you opened this dialog: cancel, and edit it again`);
+        throw invalidField(key, "this has changed since you opened the dialog: cancel, and edit it again");
       }
       settings[key] = values[key];
     }

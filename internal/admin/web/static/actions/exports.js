@@ -1,9 +1,10 @@
 // The actions on exports and their clients.
 
 import { html } from "../base/lib.js";
-import { op, schemas } from "../base/api.js";
-import { noFlag, pairsText } from "../base/fields.js";
+import { invalidField, op, schemas } from "../base/api.js";
+import { noFlag, pairsText, withByteUnit } from "../base/fields.js";
 import { count, time } from "../base/format.js";
+import { networks } from "../base/known.js";
 import { href } from "../base/route.js";
 import { Command, Name } from "../parts/parts.js";
 import { editing, inExport, inVolume, modifying, removing } from "./edit.js";
@@ -19,24 +20,40 @@ const rateFields = {
   burst: { example: "1s" },
 };
 
+export const pathField = { example: "/data", complete: (path) => (path.startsWith("/") ? path : `/${path}`) };
+
+const clientField = {
+  label: "Client",
+  suggestions: networks,
+  get example() {
+    return networks[0] ?? "10.0.0.0/24";
+  },
+};
+
+const commonOptions = ["rw", "ro", "rw, no_root_squash", "rw, all_squash"];
+
 export const exportFields = {
-  path: { ...noFlag, example: "/data" },
+  path: { ...noFlag, ...pathField },
   clients: {
     hint: "A client is an address, a network, a host name or *. Options are as in exports(5), such as rw or ro.",
     noun: "client",
     newRow: newClient,
-    fields: { match: { label: "Client", example: "10.0.0.0/24" } },
+    fields: { match: clientField, options: { suggestions: commonOptions } },
     flags: (clients = []) => clients.map((client) => ["--client", clientText(client)]),
   },
-  uid: { label: "Owner (UID)", default: "0" },
-  gid: { label: "Group (GID)", default: "0" },
-  mode: { hint: "Root is mapped to an unprivileged user by default, so choose an owner, or the mode 1777." },
+  uid: { label: "Owner (UID)", default: "0", owner: "user", hint: "For a new directory: a user's ID or name." },
+  gid: { label: "Group (GID)", default: "0", owner: "group" },
+  mode: {
+    hint: "Root is mapped to an unprivileged user by default, so choose an owner, or the mode 1777.",
+    suggestions: ["0755", "0775", "1777"],
+  },
+  refer: { label: "Send clients elsewhere" },
   snapshots: {
     label: "Snapshots to keep",
     hint:
       "Older ones are deleted. With an empty field, no more are taken, and the existing ones stay. " +
       "A lock keeps even administrators from deleting them early.",
-    fields: { locked_until: { type: "date" } },
+    fields: { frequent: { label: "Every 15 minutes" }, locked_until: { type: "date" } },
   },
   limit: { label: "Rate limit", hint: "Requests that exceed it are delayed.", fields: rateFields },
   audit: {
@@ -57,7 +74,7 @@ export function lockCosts(until, forbidden) {
   const days = count(Math.ceil((Date.parse(until) - Date.now()) / 864e5), "day");
   return (
     `a lock cannot be undone. For ${days}, until ${time(until)}, you can neither ${forbidden}, the export's ` +
-    "data or the volume. Changes to nodes, copies, failover groups and fencing devices can then need a shell on a node"
+    "data or the volume. Changes to the nodes, and to what they hold and run, can then need a shell on a node"
   );
 }
 
@@ -111,7 +128,6 @@ export const addExport = (volumes) => ({
 
 export const editExport = (volume, path) => ({
   ...editing(inExport(volume, path)),
-  operation: op.UpdateExport,
   label: "Edit",
   about: path,
   subject: path,
@@ -157,10 +173,10 @@ function limitIn(quota, kind, id) {
   return entries.find((entry) => entry.id === id);
 }
 
-function changeQuota(settings, { kind, id, size, files }) {
-  if (!size && !files) throw new Error("enter a size or a number of files");
-  if (parseFloat(size) === 0) throw new Error("a limit of zero is not allowed; for no limit, enter none");
-  if (files && !/^([1-9]\d*|none)$/.test(files)) throw new Error("the number of files must be positive, or none");
+function changeQuota(settings, { kind, [kind]: id, size, files }) {
+  if (!size && !files) throw invalidField("size", "enter a size or a number of files");
+  if (parseFloat(size) === 0) throw invalidField("size", "a limit of zero is not allowed; for no limit, enter none");
+  if (files && !/^([1-9]\d*|none)$/.test(files)) throw invalidField("files", "enter a positive number, or none");
 
   settings.quota ??= {};
   const limit = limitIn(settings.quota, kind, id);
@@ -168,16 +184,24 @@ function changeQuota(settings, { kind, id, size, files }) {
   if (files) limit.files = files === "none" ? 0 : Number(files);
 }
 
+const quotaOwner = (owner, label) => ({
+  ...noFlag,
+  kind: "number",
+  owner,
+  label,
+  hint: "A name or an ID. Empty means each that has no quota of its own.",
+  when: ({ kind }) => kind === owner,
+});
+
 export const setQuota = (volume, path, owner) => ({
   ...modifying(inExport(volume, path), changeQuota),
-  operation: op.UpdateExport,
   label: "Set a quota",
   about: owner ? `for ${owner.kind} ${owner.id}` : `in ${path}`,
   title: `Set a quota in ${path}`,
   effect: "at the limit, writes fail. An empty field leaves that limit as it is, and the word none removes it",
-  initial: owner,
+  initial: owner && { kind: owner.kind, [owner.kind]: owner.id },
   layout: {
-    only: ["kind", "id", "size", "files"],
+    only: ["kind", "user", "group", "size", "files"],
     fields: {
       kind: {
         ...noFlag,
@@ -188,17 +212,13 @@ export const setQuota = (volume, path, owner) => ({
           ["group", "A Unix group"],
         ],
       },
-      id: {
-        ...noFlag,
-        kind: "number",
-        hint: "Empty means each that has no quota of its own.",
-        when: ({ kind }) => kind,
-      },
-      size: { example: "50GiB" },
+      user: quotaOwner("user", "User"),
+      group: quotaOwner("group", "Unix group"),
+      size: { example: "50GiB", complete: withByteUnit },
       files: { label: "Number of files" },
     },
   },
-  command: ({ kind, id = "default" }) => ["quota", "set", volume, path, kind && [`--${kind}`, String(id)]],
+  command: ({ kind, [kind]: id = "default" }) => ["quota", "set", volume, path, kind && [`--${kind}`, String(id)]],
 });
 
 /** limitClient adds a limit, or edits the given one. */
@@ -209,12 +229,16 @@ export function limitClient(volume, limit) {
   }
 
   const fields = {
-    match: { ...noFlag, label: "Address or network", hint: "Each address of a network gets the whole limit." },
+    match: {
+      ...noFlag,
+      label: "Address or network",
+      hint: "Each address of a network gets the whole limit.",
+      suggestions: networks,
+    },
     ...Object.fromEntries(Object.entries(rateFields).map(([key, field]) => [key, { ...field, ...noFlag }])),
   };
   return {
     ...modifying(inVolume(volume), modify),
-    operation: op.UpdateVolume,
     label: limit ? "Edit" : "Limit a client",
     about: limit?.match,
     title: `Limit ${limit?.match ?? "a client"} in ${volume}`,
@@ -228,7 +252,6 @@ export function limitClient(volume, limit) {
 
 export const removeClientLimit = (volume, { match }) => ({
   ...removing(inVolume(volume), "client_limits", "match", match),
-  operation: op.UpdateVolume,
   about: match,
   title: `Remove the limit of ${match}`,
   effect: "the limits of the exports, and of any network around it, still apply",

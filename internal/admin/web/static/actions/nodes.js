@@ -5,7 +5,7 @@ import { op, schemas, usePoll } from "../base/api.js";
 import { noFlag } from "../base/fields.js";
 import { bytes, command, list, time } from "../base/format.js";
 import { Cluster, Command, Note, responds } from "../parts/parts.js";
-import { editing } from "./edit.js";
+import { editing, inNode } from "./edit.js";
 
 const namesOf = (all) => list(all.map(({ name }) => name));
 
@@ -55,7 +55,7 @@ export const endStandby = ({ name }) => ({
   label: "End standby",
   about: `of node ${name}`,
   title: `End the standby of node ${name}`,
-  effect: "the node may serve again. Volumes and groups move back only if they prefer it and have automatic failback",
+  effect: "the node may serve again. What it has handed over returns only if that is set to fail back automatically",
   layout: { omit: ["await", "stay_in_standby"] },
   command: ["unstandby", name],
   result: () => `node ${name} is no longer in standby`,
@@ -178,28 +178,25 @@ export const confirmOff = ({ name }) => ({
   ],
 });
 
-/**
- * inNode is the place of a node's settings; see edit.js. Only the whole configuration has a dry
- * run.
- */
-const inNode = (name) => async () => {
-  const { spec, revision } = await op.Config.call();
-  const settings = spec.nodes?.find((node) => node.name === name) ?? { name };
-  const nodes = [...(spec.nodes ?? []).filter((node) => node !== settings), settings];
-  const save = (options) => op.Apply.call({ spec: { ...spec, nodes }, base: revision, confirm: true, ...options });
-  return { settings, save };
-};
+function nodeFields(status) {
+  const zones = [...new Set(status.nodes.map(({ zone }) => zone).filter(Boolean))];
+  const forPairs = "the device that powers off the node, so that the other of two nodes can continue alone";
+  return {
+    zone: { suggestions: zones, example: zones[0] ?? "rack-1" },
+    second_peer: { label: "Address on a second network" },
+    fence: { label: "Fencing device", flow: false, ...(!status.groups?.length && { hint: forPairs }) },
+  };
+}
 
-export const editNode = ({ name }) => ({
+export const editNode = (status, { name }) => ({
   ...editing(inNode(name)),
-  operation: op.Apply,
   label: "Edit settings",
   about: `of node ${name}`,
   subject: name,
   title: `Settings of node ${name}`,
   effect: "clients keep working",
   schema: schemas.NodeSpec,
-  layout: { first: ["zone"], omit: ["name"], fields: { fence: { label: "Fencing device", flow: false } } },
+  layout: { first: ["zone"], omit: ["name"], fields: nodeFields(status) },
   command: ["node", "set", name],
 });
 

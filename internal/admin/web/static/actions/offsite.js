@@ -18,7 +18,7 @@ function addingTo(listKey) {
     return { take_over: take_over && item.name, confirm, force };
   }
   const send = (values, options) => modifying(inVolume(values.volume), modify).send(values, options);
-  return { operation: op.UpdateVolume, preview: true, confirm: "Add", subject: ({ volume }) => volume, send };
+  return { operation: op.Edit, preview: true, confirm: "Add", subject: ({ volume }) => volume, send };
 }
 
 const inS3 = ({ location }) => location.trim().startsWith("s3:");
@@ -68,13 +68,12 @@ export const addBackupJob = (volumes) => ({
   },
   initial: { name: "nightly" },
   destroys: ({ take_over, confirm, name }) => (take_over || confirm) && name,
-  command: ({ volume, name }) => ["backup", "set", volume, name],
+  command: ({ volume, name }) => ["backup", "add", volume, name],
   result: (_change, { name }) => `job ${name} was added. The list of backup jobs shows its progress`,
 });
 
 export const editBackupJob = (volume, job) => ({
   ...editing(inItem(inVolume(volume), "backups", "name", job)),
-  operation: op.UpdateVolume,
   label: "Edit",
   about: job,
   subject: job,
@@ -87,7 +86,6 @@ export const editBackupJob = (volume, job) => ({
 
 export const removeBackupJob = (volume, job) => ({
   ...removing(inVolume(volume), "backups", "name", job),
-  operation: op.UpdateVolume,
   about: job,
   title: `Remove backup job ${job}`,
   effect: "clients notice nothing. Keep the job's key for as long as you need its backups",
@@ -200,13 +198,12 @@ export const addMirror = (volumes) => ({
       export: { ...noFlag, suggestions: volumes.flatMap((volume) => volume.exports ?? []).slice(0, 200) },
     },
   },
-  command: (values) => ["mirror", "set", values.volume, values.export],
+  command: (values) => ["mirror", "add", values.volume, values.export],
   result: () => 'this side was added. On the side that is to receive the changes, choose "Make read-only"',
 });
 
 export const editMirror = (volume, path) => ({
   ...editing(inItem(inVolume(volume), "mirrors", "export", path)),
-  operation: op.UpdateVolume,
   label: "Edit",
   about: `the mirror of ${path}`,
   subject: path,
@@ -219,7 +216,6 @@ export const editMirror = (volume, path) => ({
 
 export const removeMirror = (volume, path) => ({
   ...removing(inVolume(volume), "mirrors", "export", path),
-  operation: op.UpdateVolume,
   about: `the mirror of ${path}`,
   title: `Remove the mirror of ${path} in ${volume}`,
   effect: "the files stay. A read-only side stays read-only, so make it writable first if clients are to write to it",
@@ -272,7 +268,7 @@ export const issueMirrorCertificate = () => ({
       lifetime_ns: { hint: "Empty means five years." },
     },
   },
-  command: ({ name = "NAME" }) => ["cert", "create", name, "--mirror", "--out", `${name}.pem`],
+  command: ({ name = "NAME" }) => ["cert", "add", name, "--mirror", "--out", `${name}.pem`],
   result: ({ bundle, expires }, { name }) => [
     `paste this into the mirror's form in the other cluster. It is not shown again, and expires on ${time(expires)}`,
     html`<textarea readonly rows="5" aria-label="The certificate" value=${bundle} />`,

@@ -39,9 +39,11 @@ function remedies(status, alert) {
   function changeSetting({ name }, flag, value) {
     const key = flag.replaceAll("-", "_");
     const isPlaceholder = /^[A-Z]+$/.test(value);
+    const edit = editVolume(status, name, key);
     return {
-      ...editVolume(status, name, key),
-      label: "Change the setting",
+      ...edit,
+      label: `Change the ${edit.about.toLowerCase()}`,
+      about: "",
       advised: !isPlaceholder && { [key]: value },
     };
   }
@@ -72,12 +74,15 @@ function remedies(status, alert) {
     [/^mirror sync (\S+) (\/\S*)$/, volume(({ name }, path) => operateMirror(name, path, "sync"))],
     [/^alert test (\S+)$/, testChannel],
     [/^(?:quota \w+|export list) (\S+)/, volume(({ name }) => link("See the exports", "volumes", name, "exports"))],
-    [/^snapshot delete (\S+)/, volume(({ name }) => link("See the snapshots", "volumes", name, "protection"))],
+    [/^snapshot remove (\S+)/, volume(({ name }) => link("See the snapshots", "volumes", name, "protection"))],
     [/^top\b/, () => link("See the load", "load")],
   ];
 }
 
-/** remediesOf returns the actions and links for the commands that an alert advises. */
+/**
+ * remediesOf returns the actions and links for the commands that an alert advises, each with the
+ * command as `advisedAs`.
+ */
 export function remediesOf(status, alert) {
   // The cause at the end of a remedy may quote a name that a client chose, so it is cut off.
   const advice = alert.names_cause ? alert.remedy.split(": ")[0] : alert.remedy;
@@ -87,7 +92,8 @@ export function remediesOf(status, alert) {
   return commands.flatMap((line) =>
     known.flatMap(([pattern, remedyOf]) => {
       const match = pattern.exec(line.slice("holdfast ".length));
-      return (match && remedyOf(...match.slice(1))) || [];
+      const remedy = match && remedyOf(...match.slice(1));
+      return remedy ? { ...remedy, advisedAs: line } : [];
     }),
   );
 }

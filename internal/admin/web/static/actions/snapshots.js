@@ -22,7 +22,6 @@ function editingSchedule(volume, path) {
 
 export const scheduleSnapshots = (volume, path) => ({
   ...editingSchedule(volume, path),
-  operation: op.UpdateExport,
   label: "Schedule snapshots",
   about: `of ${path}`,
   subject: path,
@@ -47,7 +46,7 @@ export const takeSnapshot = (volume, path) => ({
   effect: "this copies nothing, and clients do not pause. The snapshot needs space only as files change afterward",
   fixed: { path },
   layout: { omit: ["for_clone", "locked_until"], fields: { name: { ...noFlag, example: "before-upgrade" } } },
-  command: ({ name }) => ["snapshot", "create", volume, path, name],
+  command: ({ name }) => ["snapshot", "add", volume, path, name],
   result: ([{ name }]) =>
     `the snapshot was taken. Clients find it as \`.snapshot/${name}\` unless they have \`no_snapdir\``,
 });
@@ -65,7 +64,7 @@ export const deleteSnapshot = (volume, { path, name, owner, unique_bytes, cumula
   destroys: name,
   fixed: { path, name },
   layout: { fields: { older: { label: "Also delete all older snapshots of this export", hint: "" } } },
-  command: ["snapshot", "delete", volume, path, name],
+  command: ["snapshot", "remove", volume, path, name],
   result: (deleted) => `deleted ${count(deleted.length, "snapshot")}, whose space is being reclaimed`,
 });
 

@@ -1,23 +1,11 @@
 // The actions on volumes and failover groups.
 
 import { op, schemas } from "../base/api.js";
-import { noFlag, same } from "../base/fields.js";
+import { byTopic, fieldOf, noFlag, same } from "../base/fields.js";
 import { bytes, count, duration, list, number } from "../base/format.js";
 import { editing, inGroup, inVolume, modifying } from "./edit.js";
-import { exportFields, mountAdvice, newExport, unwritableWarning } from "./exports.js";
-
-/** These settings have views of their own, or belong to `holdfast switch`. */
-export const shownElsewhere = ["exports", "backups", "mirrors", "client_limits", "adopt", "copy_from"];
-
-function diskField(status) {
-  const names = new Set(
-    status.nodes
-      .flatMap((node) => node.disks ?? [])
-      .map((disk) => disk.name)
-      .filter(Boolean),
-  );
-  return { options: [["", "The data directory"], ...[...names].map((name) => [name, name])] };
-}
+import { exportFields, mountAdvice, newExport, pathField, unwritableWarning } from "./exports.js";
+import { addressField, failbackLayout, shownElsewhere, volumeFields } from "./settings.js";
 
 const hasPort = (address) => /^([\d.]+|\[.*\]):\d+$/.test(address);
 
@@ -42,24 +30,29 @@ export function createVolume(status) {
   }
 
   const fields = {
+    ...volumeFields(status),
     name: { ...noFlag, hint: "" },
     address: {
+      ...addressField(),
       kind: "text",
-      example: "10.0.0.50/24",
-      hint:
-        "An unused address in the clients' network, which moves with the volume. For a trial on one machine, use " +
-        "127.0.0.1:20490.",
+      flag: "address",
+      hint: `${addressField().hint} For a trial on one machine, use 127.0.0.1:20490.`,
       flags: (address) => [hasPort(address) ? "--listen" : "--address", address],
     },
-    agent: { flag: "agent", hint: "In a cloud, the resource agent that moves the address: PROVIDER:AGENT NAME=VALUE…" },
-    disk: diskField(status),
+    agent: {
+      flag: "agent",
+      topic: "Addresses",
+      label: "Resource agent",
+      hint: "In a cloud, the agent that moves the address: PROVIDER:AGENT NAME=VALUE…",
+    },
+    group: { label: "Failover group", when: () => status.groups?.length > 0 },
     force: { kind: "boolean", flag: "force", hint: "Create it even if no node could serve its address now." },
-    copies: { when: ({ group, nodes }) => !group && !nodes },
+    copies: { ...volumeFields(status).copies, when: ({ group, nodes }) => !group && !nodes },
     exports: {
       label: "First export",
       required: true,
       only: ["path", "clients", "uid", "mode"],
-      fields: { ...exportFields, path: { flag: "export", example: "/data" } },
+      fields: { ...exportFields, path: { ...pathField, flag: "export" } },
       hint: "",
     },
   };
@@ -71,7 +64,12 @@ export function createVolume(status) {
     effect: "this creates an empty file system with an address of its own. Other volumes are not affected",
     schema: { type: "object", properties: { ...schemas.VolumeSpec.properties, exports: schemas.Export } },
     layout: { first: ["name", "address", "exports"], omit: shownElsewhere.filter((key) => key !== "exports"), fields },
-    initial: { copies: dataNodes < 3 ? dataNodes : undefined, exports: newExport },
+    initial: {
+      name: status.volumes?.length ? "" : "main",
+      copies: dataNodes < 3 ? dataNodes : undefined,
+      exports: newExport,
+    },
+    blames: (key, { listen }) => (key.at(-1) === "listen" && !listen ? ["address"] : key),
     preview: true,
     subject: ({ name }) => name,
     warning: ({ durability, exports }) => [
@@ -79,7 +77,7 @@ export function createVolume(status) {
         "the last moments of acknowledged writes can be lost if most copies lose power at once",
       unwritableWarning(exports),
     ],
-    command: ({ name }) => ["volume", "create", name],
+    command: ({ name }) => ["volume", "add", name],
     send,
     result,
   };
@@ -102,17 +100,20 @@ function deriveSettings(settings, original) {
 
 /** editVolume edits all settings of a volume, or only the one with the given key. */
 export function editVolume(status, name, key) {
-  const selection = key ? { only: [key] } : { first: ["size", "copies", "disk"] };
+  const omit = ["name", "group", ...shownElsewhere];
+  const fields = volumeFields(status);
+  const all = fieldOf(schemas.VolumeSpec, { omit, fields }).children;
+  const common = byTopic(all.filter((field) => field.common)).flatMap(([, ofTopic]) => ofTopic);
+  const selection = key ? { only: [key] } : { first: common.map((field) => field.key) };
   return {
     ...editing(inVolume(name), deriveSettings),
-    operation: op.UpdateVolume,
     label: key ? "Change" : "Edit settings",
-    about: key ?? `of ${name}`,
+    about: key ? all.find((field) => field.key === key).label : `of ${name}`,
     subject: name,
     title: `Settings of volume ${name}`,
     effect: "the change applies while the volume is in use. The review warns of anything that can harm clients",
     schema: schemas.VolumeSpec,
-    layout: { ...selection, omit: ["name", "group", ...shownElsewhere], fields: { disk: diskField(status) } },
+    layout: { ...selection, omit, fields },
     command: ["volume", "set", name],
   };
 }
@@ -125,7 +126,7 @@ export const deleteVolume = ({ name, serving, used_bytes, client_count }) => ({
   effect: `its clients${client_count ? ` (${number(client_count)} now)` : ""} get no more responses. Backups remain`,
   warning: `all its files${serving ? ` (${bytes(used_bytes)})` : ""} and snapshots are deleted. This cannot be undone`,
   destroys: name,
-  command: ["volume", "delete", name],
+  command: ["volume", "remove", name],
   result: () => `volume ${name} was deleted`,
   leadsTo: "#/volumes",
 });
@@ -294,7 +295,6 @@ export function switchGroup({ name }, stopped) {
   }
   return {
     ...modifying(inGroup(name), modify),
-    operation: op.UpdateGroup,
     label,
     confirm: label,
     about: name,
@@ -309,14 +309,17 @@ export function switchGroup({ name }, stopped) {
 
 export const editGroup = ({ name }) => ({
   ...editing(inGroup(name)),
-  operation: op.UpdateGroup,
   label: "Edit settings",
   about: `of ${name}`,
   subject: name,
   title: `Settings of group ${name}`,
   effect: "if the group may no longer run on its node, it moves, and its clients wait meanwhile",
   schema: schemas.GroupSpec,
-  layout: { first: ["nodes", "prefer", "unmanaged"], omit: ["name", "stopped", "resources", "monitors"] },
+  layout: {
+    first: ["nodes", "prefer", "unmanaged"],
+    omit: ["name", "stopped", "resources", "monitors"],
+    fields: { failback: failbackLayout },
+  },
   command: ["group", "set", name],
 });
 
@@ -327,7 +330,7 @@ export const deleteGroup = ({ name }) => ({
   title: `Delete group ${name}`,
   effect: "its resources are stopped, so its clients get no more responses. The data on its storage stays",
   destroys: name,
-  command: ["group", "delete", name, "--no-wait"],
+  command: ["group", "remove", name, "--no-wait"],
   result: () => `group ${name} is deleted as soon as it has stopped`,
   leadsTo: "#/groups",
 });

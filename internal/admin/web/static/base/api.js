@@ -2,14 +2,21 @@
 
 import { useEffect, useRef, useState } from "./lib.js";
 
-/** An ApiError has the HTTP status and the code of a refusal, or 0 if the node did not respond. */
+/**
+ * An ApiError has the HTTP status and the code of a refusal, or 0 if the node did not respond. Each
+ * of its `problems` has the `key` of a value that was refused, and a `message` for its field.
+ */
 export class ApiError extends Error {
-  constructor(status, message, code) {
+  constructor(status, message, code, problems = []) {
     super(message);
     this.status = status;
     this.code = code;
+    this.problems = problems;
   }
 }
+
+/** invalidField returns the error for a value that the page itself refuses. */
+export const invalidField = (key, message) => new ApiError(400, message, "invalid", [{ key: [key], message }]);
 
 /**
  * The event "ended" means that the user must log in, and "changed" that all data is out of date.
@@ -25,6 +32,9 @@ function withWarnings(result, headers) {
   if (!warnings) return result;
   return Object.assign(result ?? {}, { warnings: [...new Set([...(result?.warnings ?? []), ...warnings])] });
 }
+
+// Set while the session is being replaced, when a refusal of the old one is expected.
+let renewing = false;
 
 /** send sends a request and returns its result, or throws an ApiError. */
 export async function send(method, path, body, signal) {
@@ -46,10 +56,10 @@ export async function send(method, path, body, signal) {
   // A late refusal of a former session says nothing about the current one.
   const sameSession = proof === (localStorage.proof ?? "");
   const isLogin = method === "POST" && path === "/v1/session";
-  if (response.status === 401 && sameSession && !isLogin) {
+  if (response.status === 401 && sameSession && !isLogin && !renewing) {
     signals.dispatchEvent(new Event("ended"));
   }
-  throw new ApiError(response.status, result.error, result.code);
+  throw new ApiError(response.status, result.error, result.code, result.problems);
 }
 
 /** queryOf returns the options that are set as the query of a URL, with its question mark. */
@@ -113,6 +123,20 @@ export async function logIn(credentials) {
   return session;
 }
 
+/** changePassword changes the user's own password. That ends all sessions, so it logs in again. */
+export async function changePassword(name, passwords) {
+  renewing = true;
+  try {
+    const change = await send("POST", "/v1/session/password", passwords);
+
+    // If this fails, the password has changed all the same, and the next poll shows the login form.
+    await logIn({ name, password: passwords.password }).catch(() => {});
+    return change;
+  } finally {
+    renewing = false;
+  }
+}
+
 /** onRequest are the options of usePoll for a search that is too costly to repeat unasked. */
 export const onRequest = { every: 0, timeout: 300 };
 
@@ -121,9 +145,11 @@ export const onRequest = { every: 0, timeout: 300 };
  * `data`, the time `at` which it arrived, and the `error` of the last attempt. Without a URL, it
  * fetches nothing. Hidden tabs do not poll unless `background` is set. With `keep`, the data of the
  * previous URL stays until that of the new one arrives.
- * With a `version`, the URL is not polled again until that has changed.
+ * With a `version`, the URL is not polled again until that has changed. For a list of URLs, the
+ * data is the list of their results.
  */
-export function usePoll(url, { every, timeout = 20, background = false, keep = false, version }) {
+export function usePoll(target, { every, timeout = 20, background = false, keep = false, version }) {
+  const url = Array.isArray(target) ? target.join(" ") : target;
   const [state, setState] = useState({});
   const latestVersion = useRef();
   latestVersion.current = version;
@@ -148,7 +174,8 @@ export function usePoll(url, { every, timeout = 20, background = false, keep = f
       const mine = new AbortController();
       request = mine;
       const limit = setTimeout(() => mine.abort(), 1000 * timeout);
-      const result = await send("GET", url, undefined, mine.signal).then(
+      const get = (one) => send("GET", one, undefined, mine.signal);
+      const result = await (Array.isArray(target) ? Promise.all(target.map(get)) : get(url)).then(
         (data) => ({ data: data ?? [], at: Date.now() }), // Go sends an empty list as null
         (error) => ({ error }),
       );

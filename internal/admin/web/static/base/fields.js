@@ -7,19 +7,21 @@
 // A layout refines a declaration, and may replace any property of its field:
 //
 //   first    the keys to show at once. The others, and so any new setting, are under
-//            "More settings"
+//            "More settings", sorted by their `topic`
 //   omit     the keys to leave out
 //   only     the keys to keep
 //   fields   layouts by key. One with an undeclared key adds a field
 //   when     a function of the neighbors' drafts that says whether the field applies
 //   flags    a function from the value to its part of the equivalent command
+//   complete a function that completes what the user has typed with what the page knows
+//   words    a function from the value to its description; `unset` is that of an absent one
 
 import { schemas } from "./api.js";
-import { capitalize, localTime } from "./format.js";
+import { capitalize, list, localTime } from "./format.js";
 
 const acronyms = /\b(ip|id|uid|gid|url|tls|nfs4?|ca)\b/g;
 
-function labelOf(key) {
+export function labelOf(key) {
   const words = key.replace(/_ns$/, "").replaceAll("_", " ");
   return capitalize(words.replace(acronyms, (word) => word.toUpperCase()));
 }
@@ -53,11 +55,16 @@ function childrenOf(properties = {}, { first, omit = [], only, fields = {} }) {
     }));
 }
 
+/** withByteUnit turns a size as other programs take it, such as 500G, into 500GiB. */
+export const withByteUnit = (text) =>
+  text.replace(/^(\d+) ?([kmgt])(ib?)?$/i, (_, amount, unit) => `${amount}${unit.toUpperCase()}iB`);
+
 /** fieldOf returns the field for a schema of the OpenAPI description. */
 export function fieldOf(declared = {}, layout = {}, key = "") {
   const schema = resolve(declared);
   const tags = schema["x-setting"] ?? {};
   const field = { key, kind: kindOf(key, schema, tags), label: labelOf(key), hint: declared.description, ...tags };
+  if (tags.size) field.complete = withByteUnit;
   if (tags.enum) {
     const unset = tags.default || tags.required ? [] : [["", tags.zero ? "none" : "default"]];
     field.options = [...unset, ...tags.enum.split(",").map((value) => [value, value])];
@@ -122,13 +129,13 @@ export function secretText(kind, draft) {
   return `aws_access_key_id=${draft.id?.trim()}\naws_secret_access_key=${draft.text.trim()}\n`;
 }
 
-/** newSecrets lists the secrets that were entered in a form. */
-export function newSecrets(field, draft) {
+/** newSecrets lists the secrets that were entered in a form, each with the `key` of its field. */
+export function newSecrets(field, draft, key = []) {
   if (field.kind === "group") {
-    return applicable(field, draft).flatMap((child) => newSecrets(child, draft[child.key]));
+    return applicable(field, draft).flatMap((child) => newSecrets(child, draft[child.key], [...key, child.key]));
   }
   const isNew = field.kind === "stored" && draft.source === "new";
-  return isNew ? [{ name: draft.name, kind: field.stored, value: secretText(field.stored, draft) }] : [];
+  return isNew ? [{ name: draft.name, kind: field.stored, value: secretText(field.stored, draft), key }] : [];
 }
 
 const nanoseconds = { d: 864e11, h: 36e11, m: 6e10, s: 1e9 };
@@ -158,8 +165,8 @@ export function valueOf(field, draft) {
       return (draft.source === "file" ? draft.file?.trim() : draft.source) || undefined;
   }
 
-  const text = draft.trim();
-  if (text === "") return undefined;
+  if (draft.trim() === "") return undefined;
+  const text = field.complete?.(draft.trim()) ?? draft.trim();
   if (text === "none" && field.zero) return field.default ? "0" : undefined;
   if (field.duration) return text.replace(/^\d+d$/, (days) => `${24 * parseInt(days)}h`); // the API has no days
   if (field.kind === "time") return new Date(text).toJSON();
@@ -188,6 +195,69 @@ export function textOf(field, value) {
   return String(value);
 }
 
+/** wordsOf describes a value for people. */
+export function wordsOf(field, value) {
+  const isOff = field.zero && /^0[Bs]?$/.test(value);
+  if (value === undefined && field.unset) return field.unset;
+  if (isOff || (value === undefined && field.zero && !field.default)) return field.zero.replace(/^that /, "");
+
+  const shown = value ?? field.default;
+  if (shown === undefined) return "not set";
+  if (field.words) return field.words(shown);
+
+  const option = field.options?.find(([key]) => key === shown);
+  if (option && option[1] !== shown) return option[1].replace(/^./, (first) => first.toLowerCase());
+  if (field.kind === "boolean") return shown ? "yes" : "no";
+  if (field.kind === "words") return list(shown, Infinity);
+  if (field.kind === "rows") return shown.map((row) => wordsOf(rowOf(field), row)).join("; ");
+  if (field.kind !== "group") return withSpacedUnit(String(shown));
+
+  const present = field.children.filter(({ key }) => shown[key] !== undefined);
+  return present.map((child) => `${child.label.toLowerCase()} ${wordsOf(child, shown[child.key])}`).join(", ");
+}
+
+export const withSpacedUnit = (text) => text.replace(/^(\d+)([KMGT]iB)$/, "$1 $2");
+
+/** byTopic returns pairs of a topic and its fields, in the order of the fields. */
+export function byTopic(fields) {
+  const topics = new Set(fields.map(({ topic }) => topic));
+  return [...topics].map((topic) => [topic, fields.filter((field) => field.topic === topic)]);
+}
+
+/** pathIn follows a key into a form for as long as there are fields, and returns that part. */
+function pathIn(field, draft, [first, ...rest]) {
+  if (field.kind === "rows") return draft[first] ? [first, ...pathIn(rowOf(field), draft[first], rest)] : [];
+  if (field.kind !== "group") return [];
+
+  // The form has a single item where the configuration has a list.
+  if (/^\d+$/.test(first)) return pathIn(field, draft, rest);
+  const child = applicable(field, draft).find(({ key }) => key === first);
+  return child ? [first, ...pathIn(child, draft[first], rest)] : [];
+}
+
+/**
+ * placeOf returns the path of the field to which the key of a problem leads, such as
+ * clients.0.match, or "" if the form has none. The key may start further out than the form.
+ */
+export function placeOf(form, draft, key) {
+  const paths = key.map((_, start) => pathIn(form, draft, key.slice(start)));
+  return paths.find((path) => path.length > 0)?.join(".") ?? "";
+}
+
+/** fieldWithFlag returns the `field` of a form that stands for a flag, and its `path`. */
+export function fieldWithFlag(group, flag, namedByKey, parent = "") {
+  for (const field of group.children) {
+    const path = parent + field.key;
+    if (flagOf(field, namedByKey) === flag) return { field, path };
+    const inner = field.kind === "group" && fieldWithFlag(field, flag, false, `${path}.`);
+    if (inner) return inner;
+  }
+  return undefined;
+}
+
+const flagOf = (field, namedByKey) =>
+  field.flag?.split(" ")[0] ?? (namedByKey && field.key.replace(/_ns$/, "").replaceAll("_", "-"));
+
 /**
  * flagsOf returns the `words` of the flags that turn one value of a group into another, and the
  * keys of the changed settings that are only `inFile`, because they have no flag. The options of an
@@ -201,8 +271,7 @@ export function flagsOf(group, before, after, namedByKey) {
     const staysDefault = old === undefined && value === field.default;
     if (same(old, value) || staysDefault) continue;
 
-    const ownName = namedByKey && field.key.replace(/_ns$/, "").replaceAll("_", "-");
-    const flag = field.flag?.split(" ")[0] ?? ownName;
+    const flag = flagOf(field, namedByKey);
     if (field.flags) {
       result.words.push(field.flags(value));
     } else if (flag && field.kind === "boolean") {

@@ -1,12 +1,16 @@
 // The buttons and the dialog for the actions in ../actions. An action is an object with:
 //
-//   operation   what it calls. Only users with its right get the button
+//   operation   what it calls. Only users with its right get the button; without one, all do
 //   label       the text of the button, which `about` completes for screen readers
 //   title       the heading of the dialog, and `confirm`, the text of its button
 //   effect      a sentence or a list of them that says what clients will notice
 //   warning     the same for what can be lost
 //   destroys    the name that the user has to type
-//   command     the words of the equivalent command. The flags for the fields follow by themselves
+//   command     the words of the equivalent command, or false if there is none. The flags for the
+//               fields follow by themselves
+//   takesSecrets  set if that command stores its secrets itself
+//   blames      a function from the key of a problem and the values to the key of its field, if the
+//               form differs from the request
 //   fixed       the options that the user does not choose. The others make up the form
 //   schema      replaces the operation's options as the source of the form
 //   layout      refines the form; see base/fields.js
@@ -23,15 +27,15 @@
 //   keepsSecrets  set if a refusal can come after a new secret was first used
 //   worksAlone  set if the button stays enabled on a node that reaches no other
 //
-// The properties effect, warning, destroys, subject and command may be functions of the values and
-// of the values before the edit.
+// The properties effect, warning, destroys, subject, command and takesSecrets may be functions of
+// the values and of the values before the edit.
 
 import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "../base/lib.js";
 import { op, refresh, usePoll } from "../base/api.js";
-import { draftOf, fieldOf, flagsOf, newSecrets, valueOf } from "../base/fields.js";
+import { draftOf, fieldOf, fieldWithFlag, flagsOf, labelOf, newSecrets, placeOf, valueOf } from "../base/fields.js";
 import { command, duration, list, visible } from "../base/format.js";
 import { useListener } from "../base/route.js";
-import { Field, Fields } from "./form.js";
+import { Field, Fields, Problems } from "./form.js";
 import { Cluster, Command, Diff, Loading, Name, Note, Prose, isolated, useRights } from "./parts.js";
 
 const spoken = (label, about = "") => `${label} ${visible(about)}`.trim();
@@ -40,7 +44,7 @@ const spoken = (label, about = "") => `${label} ${visible(about)}`.trim();
 export function Act({ action, label = action.label, primary, onOpen }) {
   const { status, old, open } = useContext(Cluster);
   const may = useRights();
-  if (!may(action.operation)) return null;
+  if (action.operation && !may(action.operation)) return null;
 
   function press() {
     onOpen?.();
@@ -148,15 +152,25 @@ function Equivalent({ words, flags, secrets, where = "" }) {
   `;
 }
 
+/** storeSecret stores a secret of a form, and blames its field if the node finds it invalid. */
+async function storeSecret({ name, kind, value, key }) {
+  try {
+    await op.SetSecret.of(name).call({ kind, value, replace: true });
+  } catch (error) {
+    if (error.code === "invalid") error.problems = [{ key, message: error.message }];
+    throw error;
+  }
+}
+
 /**
  * withSecrets stores the secrets that a change refers to, and removes them if it is refused.
  * `stored` has the values from earlier attempts, because a key in use cannot be stored again.
  */
 async function withSecrets({ keepsSecrets }, secrets, stored, change) {
   try {
-    for (const { name, kind, value } of secrets) {
-      if (stored.get(name) !== value) await op.SetSecret.of(name).call({ kind, value, replace: true });
-      stored.set(name, value);
+    for (const secret of secrets) {
+      if (stored.get(secret.name) !== secret.value) await storeSecret(secret);
+      stored.set(secret.name, secret.value);
     }
     return await change();
   } catch (error) {
@@ -176,6 +190,46 @@ function formOf({ schema, operation, layout = {}, fixed = {} }) {
 
 const lostConnection = "the connection was lost, so it is not known whether this took effect: see the events";
 
+/**
+ * inFormWords replaces the flags that a message cites with the labels of their fields. It returns
+ * the `text`, and those fields as `cited`. Commands in backquotes stay as they are.
+ */
+function inFormWords(message, form, namedByKey) {
+  const cited = [];
+  function replace(words, verb, flag) {
+    const found = flag && fieldWithFlag(form, flag, namedByKey);
+    if (!found) return words;
+    cited.push(found);
+    return `${verb ? "choose " : ""}“${found.field.label}”`;
+  }
+  return { text: message.replace(/`[^`]*`|(add )?--([a-z][a-z0-9-]*)/g, replace), cited };
+}
+
+/**
+ * refusalOf sorts out an error: the `problems` by the paths of their fields, and the `error` that
+ * is left for the foot of the dialog.
+ */
+function refusalOf(error, action, form, draft) {
+  const reworded = (message) => inFormWords(message, form, !action.schema);
+  const { text, cited } = reworded(error.message);
+
+  // An empty problem only unfolds its field.
+  const problems = Object.fromEntries(cited.map(({ path }) => [path, ""]));
+  if (!error.problems?.length) return { problems, error: text };
+
+  const others = [];
+  for (const { key, message } of error.problems) {
+    const place = placeOf(form, draft, action.blames?.(key, valueOf(form, draft)) ?? key);
+    const setting = key.findLast((part) => !/^\d+$/.test(part));
+    if (place) problems[place] ||= reworded(message).text;
+    else others.push(setting ? `${labelOf(setting)}: ${message}` : message);
+  }
+
+  const override = cited.find(({ field }) => field.kind === "boolean");
+  const advice = `correct what is marked above${override ? `, or choose “${override.field.label}”` : ""}`;
+  return { problems, error: [...(others.length < error.problems.length ? [advice] : []), ...others].join("\n") };
+}
+
 /** Steps leads from the form through the review, if there is one, to the result. */
 function Steps({ action, close, onBusy }) {
   const form = useMemo(() => formOf(action), []);
@@ -185,7 +239,7 @@ function Steps({ action, close, onBusy }) {
   );
   const [stored] = useState(() => new Map());
   const [typedName, setTypedName] = useState("");
-  const [{ busy, error, plan, response, report }, setState] = useState({});
+  const [{ busy, error, problems = {}, plan, response, report }, setState] = useState({});
   const done = response !== undefined;
   const element = useRef();
 
@@ -207,7 +261,7 @@ function Steps({ action, close, onBusy }) {
     try {
       setState({ plan: await send(true) });
     } catch (error) {
-      setState({ error: error.message });
+      setState(refusalOf(error, action, form, draft));
     }
   }
   async function execute() {
@@ -220,7 +274,8 @@ function Steps({ action, close, onBusy }) {
       if (action.leadsTo) location.hash = action.leadsTo;
     } catch (error) {
       // With a response, the action has run and reports a bad outcome. It is not offered again.
-      setState({ response, error: error.status === 0 ? lostConnection : error.message });
+      const refusal = error.status === 0 ? { error: lostConnection } : refusalOf(error, action, form, draft);
+      setState({ response, ...refusal });
     }
     onBusy(false);
     refresh();
@@ -244,7 +299,10 @@ function Steps({ action, close, onBusy }) {
     controls.find((control) => !control.closest("details:not([open])"))?.focus();
   }, [Boolean(plan), done]);
   useEffect(() => {
-    if (error) element.current.querySelector("[role=status]").scrollIntoView({ block: "nearest" });
+    if (!error) return;
+    const problem = element.current.querySelector(".problem");
+    (problem ?? element.current.querySelector("[role=status]")).scrollIntoView({ block: "center" });
+    element.current.querySelector("[aria-invalid]")?.focus({ preventScroll: true });
   }, [error]);
 
   // The browser cannot point at an invalid field that is folded away.
@@ -255,7 +313,7 @@ function Steps({ action, close, onBusy }) {
     hasFields &&
     html`
       <fieldset class="fields" disabled=${busy}>
-        <${Fields} field=${form} value=${draft} onInput=${setDraft} />
+        <${Problems.Provider} value=${problems}><${Fields} field=${form} value=${draft} onInput=${setDraft} /><//>
       </fieldset>
     `;
   const confirmation =
@@ -266,9 +324,10 @@ function Steps({ action, close, onBusy }) {
   const equivalent =
     !needsReview &&
     !unchanged &&
+    action.command !== false &&
     html`
-      <${Equivalent} words=${property("command")} where=${action.where} secrets=${secrets}
-        flags=${flagsOf(form, before, values, !action.schema)} />
+      <${Equivalent} words=${property("command")} where=${action.where}
+        secrets=${property("takesSecrets") ? [] : secrets} flags=${flagsOf(form, before, values, !action.schema)} />
     `;
 
   const question = html`

@@ -1,18 +1,29 @@
 // The controls for the fields of base/fields.js.
 
-import { html, useId } from "../base/lib.js";
+import { createContext, html, useContext, useEffect, useId, useLayoutEffect, useRef, useState } from "../base/lib.js";
 import { op, usePoll } from "../base/api.js";
-import { applicable, draftOf, newSecret, rowOf, spanPattern, storedPrefix, valueOf } from "../base/fields.js";
-import { sentence } from "../base/format.js";
+import { applicable, byTopic, draftOf, newSecret, rowOf, spanPattern, storedPrefix, valueOf } from "../base/fields.js";
+import { sentence, visible } from "../base/format.js";
 import { Copy, Download, Prose } from "./parts.js";
+
+/** Problems provides the messages of a refusal, by the paths of their fields. */
+export const Problems = createContext({});
 
 const Hint = ({ id, text }) => text && html`<small id=${id}><${Prose} text=${text} /></small>`;
 
+const Problem = ({ id, text }) => text && html`<p class="problem bad" id=${id}><${Prose} text=${text} /></p>`;
+
+/** describing returns the attributes that tie a control to its hint and its problem. */
+const describing = (id, hint, problem) => ({
+  "aria-describedby": [problem && `${id}-problem`, hint && `${id}-hint`].filter(Boolean).join(" ") || undefined,
+  "aria-invalid": problem ? "true" : undefined,
+});
+
 /** Field is a labeled input. With `options`, which are [value, text] pairs, it is a list. */
-export function Field({ label, hint, value, onInput, options, suggestions, multiline, ...rest }) {
+export function Field({ label, hint, problem, value, onInput, options, suggestions, multiline, ...rest }) {
   const id = useId();
   const report = (event) => onInput(event.target.value);
-  const props = { id, value, onInput: report, "aria-describedby": hint ? `${id}-hint` : undefined, ...rest };
+  const props = { id, value, onInput: report, ...describing(id, hint, problem), ...rest };
 
   let control;
   if (options) {
@@ -31,19 +42,55 @@ export function Field({ label, hint, value, onInput, options, suggestions, multi
     `;
   }
   return html`
-    <div class="field"><label for=${id}>${label}</label>${control}<${Hint} id="${id}-hint" text=${hint} /></div>
+    <div class="field">
+      <label for=${id}>${label}</label>
+      ${control}
+      <${Problem} id="${id}-problem" text=${problem} />
+      <${Hint} id="${id}-hint" text=${hint} />
+    </div>
   `;
 }
 
-export function Check({ label, hint, value, onInput, required }) {
+export function Check({ label, hint, problem, value, onInput, required }) {
   const id = useId();
   return html`
     <div class="field check">
-      <input type="checkbox" id=${id} checked=${Boolean(value)} required=${required}
-        aria-describedby=${hint ? `${id}-hint` : undefined} onChange=${(event) => onInput(event.target.checked)} />
+      <input type="checkbox" id=${id} checked=${Boolean(value)} required=${required} ...${describing(id, hint, problem)}
+        onChange=${(event) => onInput(event.target.checked)} />
       <label for=${id}>${label}</label>
+      <${Problem} id="${id}-problem" text=${problem} />
       <${Hint} id="${id}-hint" text=${hint} />
     </div>
+  `;
+}
+
+/** OwnerField takes the ID of a user or a Unix group, or a name that the node knows. */
+function OwnerField({ kind, value, onInput, hint, ...rest }) {
+  const [typed, setTyped] = useState(value);
+  const [asked, setAsked] = useState(value);
+  useEffect(() => {
+    // Each lookup starts a program on the node, so none is made while the user types.
+    const timer = setTimeout(() => setAsked(typed.trim()), 250);
+    return () => clearTimeout(timer);
+  }, [typed]);
+
+  const { data } = usePoll(asked && op.Accounts?.url({ [kind]: asked }), { every: 0 });
+  const isCurrent = asked === typed.trim();
+  const account = isCurrent ? data?.[0] : undefined;
+  const id = account ? String(account.id) : typed;
+  useEffect(() => {
+    if (id !== value) onInput(id);
+  }, [id]);
+
+  function type(text) {
+    setTyped(text);
+    onInput(text);
+  }
+  const found = account && `On this node, ${kind} ${account.id} is ${visible(account.name)}.`;
+  const title = `A number, or the name of a ${kind} that this node knows`;
+  return html`
+    <${Field} ...${rest} value=${typed} onInput=${type} hint=${[found, hint].filter(Boolean).join(" ")}
+      pattern=${account ? ".*" : " *[0-9]{1,10} *"} title=${title} />
   `;
 }
 
@@ -54,10 +101,14 @@ const partOf = (draft, onInput, key) => ({
 });
 
 /** SecretInput takes the content of a new secret. */
-function SecretInput({ kind, value: draft, onInput }) {
+function SecretInput({ kind, value: draft, onInput, problem }) {
   // A failed attempt may have stored the old content, which a dry run would then use.
   const rename = (changed) => onInput({ ...changed, name: newSecret(kind).name });
-  const part = (key) => ({ required: true, ...partOf(draft, key === "saved" ? onInput : rename, key) });
+  const part = (key) => ({
+    required: true,
+    problem: key === "text" ? problem : undefined,
+    ...partOf(draft, key === "saved" ? onInput : rename, key),
+  });
   const hidden = { type: "password", autocomplete: "new-password" };
   switch (kind) {
     case "s3-credentials":
@@ -86,8 +137,11 @@ function SecretInput({ kind, value: draft, onInput }) {
   return html`<${Field} label="Password" ...${hidden} ...${part("text")} />`;
 }
 
-/** Stored is a setting that names a secret: a new one, one that the cluster has, or a file. */
-function Stored({ field, value: draft, onInput }) {
+/**
+ * Stored is a setting that names a secret: a new one, one that the cluster has, or a file. With
+ * `onlyNew`, there is no choice.
+ */
+function Stored({ field, value: draft, onInput, problem }) {
   const secrets = usePoll(op.Secrets.url(), { every: 0 }).data ?? [];
   const existing = secrets.filter((secret) => secret.kind === field.stored);
   const sources = [
@@ -101,36 +155,55 @@ function Stored({ field, value: draft, onInput }) {
   ];
   const choose = (source) => onInput(source === "new" ? newSecret(field.stored) : { source });
   const file = partOf(draft, onInput, "file");
+  const isNew = draft.source === "new";
+  const input = html`<${SecretInput} kind=${field.stored} value=${draft} onInput=${onInput} problem=${problem} />`;
+  if (field.onlyNew) return input;
 
+  const hint = "The file must be the same on each data node, in /etc/holdfast/" + (field.directory ?? "secrets");
   return html`
-    <${Field} label=${field.label} options=${sources} value=${draft.source} onInput=${choose} />
-    ${draft.source === "new" && html`<${SecretInput} kind=${field.stored} value=${draft} onInput=${onInput} />`}
-    ${draft.source === "file" && html`<${Field} label="File" required hint=${field.hint} ...${file} />`}
+    <${Field} label=${field.label} options=${sources} value=${draft.source} onInput=${choose}
+      problem=${isNew || draft.source === "file" ? undefined : problem} />
+    ${isNew && input}
+    ${draft.source === "file" && html`<${Field} label="File" required hint=${hint} problem=${problem} ...${file} />`}
   `;
 }
 
 /**
  * Fields shows the children of a group. A group that may be left out requires nothing while empty.
  */
-export function Fields({ field: group, value: draft, onInput, suffix = "" }) {
+export function Fields({ field: group, value: draft, onInput, suffix = "", path = "" }) {
   const inUse = !group.key || group.required || valueOf(group, draft) !== undefined;
+  const pathOf = (child) => (path ? `${path}.${child.key}` : child.key);
   function control(child) {
     const field = { ...child, label: child.label + suffix, required: inUse && child.required, brief: group.flow };
-    return html`<${Control} key=${child.key} field=${field} ...${partOf(draft, onInput, child.key)} />`;
+    const part = partOf(draft, onInput, child.key);
+    return html`<${Control} key=${child.key} field=${field} path=${pathOf(child)} ...${part} />`;
   }
 
   const children = applicable(group, draft);
   const advanced = children.filter((child) => child.advanced);
+  const topics = byTopic(advanced);
+  const heading = (topic) => topics.length > 1 && html`<h3>${topic ?? "Other"}</h3>`;
+
+  // A field that a refusal speaks of must be in sight. After that, the user folds it away.
+  const folded = useRef();
+  const problems = useContext(Problems);
+  const isCited = (child) => Object.keys(problems).some((cited) => `${cited}.`.startsWith(`${pathOf(child)}.`));
+  useLayoutEffect(() => {
+    if (advanced.some(isCited)) folded.current.open = true;
+  }, [Object.keys(problems).join()]);
+
   const more = html`
-    <details class="advanced">
+    <details class="advanced" ref=${folded}>
       <summary>${group.key ? `More settings of the ${group.label.toLowerCase()}` : "More settings"}</summary>
-      <div class="fields">${advanced.map(control)}</div>
+      <div class="fields">${topics.flatMap(([topic, fields]) => [heading(topic), ...fields.map(control)])}</div>
     </details>
   `;
   return html`${children.filter((child) => !child.advanced).map(control)}${advanced.length > 0 && more}`;
 }
 
-function Rows({ field, value: rows, onInput }) {
+function Rows({ field, value: rows, onInput, path }) {
+  const problems = useContext(Problems);
   const noun = field.noun ?? "entry";
   const removable = rows.length > 1 || !field.required;
   function show(row, i) {
@@ -140,9 +213,10 @@ function Rows({ field, value: rows, onInput }) {
       removable && html`<button type="button" aria-label="Remove ${noun} ${i + 1}" onClick=${remove}>Remove</button>`;
     return html`
       <div class="entry">
-        <${Fields} field=${rowOf(field)} value=${row} onInput=${change} suffix=" ${i + 1}" />
+        <${Fields} field=${rowOf(field)} value=${row} onInput=${change} suffix=" ${i + 1}" path="${path}.${i}" />
         ${removeButton}
       </div>
+      <${Problem} text=${problems[`${path}.${i}`]} />
     `;
   }
 
@@ -165,23 +239,28 @@ const inputAttributes = {
 function hintOf(field) {
   if (field.brief) return ""; // the fields of one line share their group's hint
   const syntax = { words: "Separate them with commas.", lines: "Write one on each line." }[field.kind];
-  const off = field.zero && !field.options && `${field.default ? "The word none" : "Empty"} means ${field.zero}.`;
+  const off =
+    field.zero &&
+    !field.options &&
+    `${field.default ? "The word none" : "Empty"} means ${field.zero}.`;
   return [field.hint && sentence(field.hint), syntax, off].filter(Boolean).join(" ");
 }
 
-function Control({ field, value, onInput }) {
-  const props = { field, value, onInput };
+function Control({ field, value, onInput, path }) {
+  const problem = useContext(Problems)[path];
+  const props = { field, value, onInput, path };
   switch (field.kind) {
     case "stored":
-      return html`<${Stored} ...${props} />`;
+      return html`<${Stored} ...${props} problem=${problem} />`;
     case "boolean":
-      return html`<${Check} label=${field.label} hint=${hintOf(field)} value=${value} onInput=${onInput} />`;
+      return html`<${Check} label=${field.label} hint=${hintOf(field)} ...${{ value, onInput, problem }} />`;
     case "group":
     case "rows": {
       const isLine = field.kind === "group" && field.flow;
       return html`
         <fieldset class="group">
           <legend>${field.label}</legend>
+          <${Problem} text=${problem} />
           <${Hint} text=${field.hint} />
           <div class=${isLine ? "entry" : "fields"}><${field.kind === "rows" ? Rows : Fields} ...${props} /></div>
         </fieldset>
@@ -190,10 +269,13 @@ function Control({ field, value, onInput }) {
   }
 
   const { label, options, suggestions, type } = field;
-  const attributes = inputAttributes[field.duration ? "duration" : field.kind];
   const placeholder = field.example ? `such as ${field.example}` : (field.default ?? (field.brief && field.zero));
-  return html`
-    <${Field} ...${{ label, options, suggestions, type, value, onInput, placeholder }} ...${attributes}
-      hint=${hintOf(field)} required=${Boolean(field.required)} />
-  `;
+  const required = Boolean(field.required);
+  const common = { label, value, onInput, problem, placeholder, required, hint: hintOf(field) };
+  if (field.owner) return html`<${OwnerField} key=${field.owner} kind=${field.owner} ...${common} />`;
+
+  // The user sees what the page has added before anything is sent.
+  const onBlur = field.complete && (() => value.trim() && onInput(field.complete(value.trim())));
+  const attributes = { ...inputAttributes[field.duration ? "duration" : field.kind], ...field.attributes };
+  return html`<${Field} ...${common} ...${{ options, suggestions, type, onBlur }} ...${attributes} />`;
 }

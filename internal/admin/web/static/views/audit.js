@@ -3,6 +3,7 @@
 import { html, useState } from "../base/lib.js";
 import { onRequest, op, refresh, usePoll } from "../base/api.js";
 import { list, time } from "../base/format.js";
+import { useNames, userOf, withName } from "../base/known.js";
 import { setParameters, useRoute } from "../base/route.js";
 import { Field } from "../parts/form.js";
 import { Badge, Name, Note, Polled, Section } from "../parts/parts.js";
@@ -16,10 +17,13 @@ function subjectOf({ first_missing, partial, seq, path, to, detail }) {
 const operationOf = ({ op: name, result }) =>
   html`${name} ${result !== "ok" && html`<${Badge} word=${result ?? "incomplete"} tone="warn" />`}`;
 
-const columns = [
+const columnsWith = (nameOf) => [
   { heading: "Time", kind: "nowrap", cell: (record) => time(record.time) },
   { heading: "Client", kind: "nowrap", cell: (record) => record.client },
-  { heading: "User", cell: (record) => html`<${Name} text=${record.principal ?? record.user} />` },
+  {
+    heading: "User",
+    cell: (record) => html`<${Name} text=${withName(record.principal ?? record.user, nameOf(userOf(record)))} />`,
+  },
   { heading: "Operation", kind: "nowrap", cell: operationOf },
   { heading: "What", kind: "grow", cell: subjectOf },
 ];
@@ -39,6 +43,7 @@ export function Audit({ volume }) {
   const { below = "", user = "", op: kinds = "" } = useRoute().parameters;
   const [typed, setTyped] = useState({ below, user, op: kinds });
   const poll = usePoll(op.Audit.of(volume.name).url({ path: below.trim(), user: user.trim(), op: kinds }), onRequest);
+  const columns = columnsWith(useNames(poll.data?.records?.map(userOf)));
   const field = (key) => ({ value: typed[key], onInput: (value) => setTyped({ ...typed, [key]: value }) });
 
   function submit(event) {

@@ -8,7 +8,7 @@ import { useParameter } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
 import { Badge, Name, Note, Polled, Section, useConfig } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
-import { limitClient, releaseClient, removeClientLimit } from "../actions/exports.js";
+import { editExport, limitClient, releaseClient, removeClientLimit } from "../actions/exports.js";
 import { volumeColumn } from "./exports.js";
 import { Top } from "./load.js";
 
@@ -31,6 +31,10 @@ function RefusedClients({ volumes, only }) {
     { heading: "Rule", cell: (client) => html`<${Name} text=${client.rule} />` },
     { heading: "Why", cell: why },
     { heading: "Last refused", kind: "nowrap", cell: (client) => time(client.last) },
+    actionsColumn(
+      (client) => client.address,
+      (client) => [client.export && { ...editExport(client.volume, client.export), label: "Edit the export" }],
+    ),
   ];
   return (
     rows.length > 0 &&

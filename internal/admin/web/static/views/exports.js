@@ -4,6 +4,7 @@ import { html, useContext, useMemo } from "../base/lib.js";
 import { op, usePoll } from "../base/api.js";
 import { pairsText } from "../base/fields.js";
 import { bytes, count, list, number } from "../base/format.js";
+import { useNames, withName } from "../base/known.js";
 import { href, useParameter } from "../base/route.js";
 import { Act, Actions, actionsColumn } from "../parts/dialog.js";
 import {
@@ -118,18 +119,20 @@ function Owners({ volume, path }) {
   const poll = usePoll(op.Usage.of(volume).url({ path }), { every: 30 });
   const search = useParameter("owner");
   const rows = useMemo(() => poll.data?.toSorted((a, b) => b.used.bytes - a.used.bytes), [poll.data]);
-  const nameOf = ({ kind, id }) => `${kind} ${id}`;
+  const accountOf = useNames(rows);
+  const idOf = ({ kind, id }) => `${kind} ${id}`;
+  const nameOf = (owner) => withName(idOf(owner), accountOf(owner));
   const columns = [
-    { heading: "Owner", cell: nameOf, sort: nameOf },
+    { heading: "Owner", cell: (owner) => html`<${Name} text=${nameOf(owner)} />`, sort: nameOf },
     ...usageColumns((owner) => owner),
-    actionsColumn(nameOf, (owner) => [setQuota(volume, path, owner)]),
+    actionsColumn(idOf, (owner) => [setQuota(volume, path, owner)]),
   ];
   const show = () => html`
-    <${Table} label="Usage by owner" columns=${columns} rows=${rows} id=${nameOf} first=${6} none="No files"
+    <${Table} label="Usage by owner" columns=${columns} rows=${rows} id=${idOf} first=${6} none="No files"
       query=${search.value} texts=${(owner) => [nameOf(owner)]} />
   `;
   return html`
-    <${Section} title="Users and Unix groups" tools=${html`<${Search} label="Find an ID" ...${search} />`}>
+    <${Section} title="Users and Unix groups" tools=${html`<${Search} label="Find a name or an ID" ...${search} />`}>
       <${Polled} poll=${poll}>${show}<//>
     <//>
   `;

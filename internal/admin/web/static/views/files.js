@@ -3,6 +3,7 @@
 import { html, useContext, useEffect, useState } from "../base/lib.js";
 import { onRequest, op, usePoll } from "../base/api.js";
 import { bytes, time, visible } from "../base/format.js";
+import { useNames, userOf, withName } from "../base/known.js";
 import { here, href, setParameters, useRoute } from "../base/route.js";
 import { Act } from "../parts/dialog.js";
 import { Field } from "../parts/form.js";
@@ -94,6 +95,16 @@ const sizeColumn = { heading: "Size", kind: "number", cell: ({ kind, size }) => 
 const modifiedColumn = { heading: "Modified", kind: "nowrap", cell: ({ modified }) => modified && time(modified) };
 
 function Listing({ volume, listing, source }) {
+  const ownersOf = ({ uid = 0, gid = 0 }) => [
+    { kind: "user", id: uid },
+    { kind: "group", id: gid },
+  ];
+  const nameOf = useNames(listing.entries?.flatMap(ownersOf));
+  function ownerCell(entry) {
+    const names = ownersOf(entry).map((owner) => nameOf(owner) ?? owner.id);
+    return html`<${Name} text=${names.join(":")} />`;
+  }
+
   const isPast = source.snapshot || source.backup;
   const sourceOf = (entry) => (entry.deleted ? { snapshot: entry.snapshot } : source);
   const versionsOf = ({ path }) => filesAt(volume, { path, versions: true });
@@ -113,7 +124,7 @@ function Listing({ volume, listing, source }) {
     { heading: "Name", kind: "grow", cell: nameCell },
     sizeColumn,
     modifiedColumn,
-    { heading: "Owner", kind: "number", cell: ({ uid = 0, gid = 0 }) => `${uid}:${gid}` },
+    { heading: "Owner", kind: "nowrap", cell: ownerCell },
     { heading: "Actions", kind: "actions", cell: actionsCell },
   ];
   return html`
@@ -176,6 +187,7 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
  * Fate says whether a file exists and, as far as the audit log knows, which user has removed it.
  */
 function Fate({ found: { path, current, removal, audited } }) {
+  const nameOf = useNames([userOf(removal)]);
   if (current) {
     const size = current.kind === "file" ? `has ${bytes(current.size)}` : "exists";
     return html`<p>It ${size} now, and was last modified at ${time(current.modified)}.</p>`;
@@ -187,7 +199,8 @@ function Fate({ found: { path, current, removal, audited } }) {
     return html`<${Note} tone="warn" text="it does not exist now. ${reason}" />`;
   }
 
-  const user = removal.principal ?? (removal.op === "admin" ? removal.user : `user ${removal.user}`);
+  const unixUser = withName(`user ${removal.user}`, nameOf(userOf(removal)));
+  const user = removal.principal ?? (removal.op === "admin" ? removal.user : unixUser);
   const object = removal.path === path ? "it" : removal.path;
   const deeds = { rename: `renamed ${object} to ${removal.to}`, admin: `did this to ${object}: ${removal.detail}` };
   const where = removal.client ? ` on client ${removal.client}` : "";

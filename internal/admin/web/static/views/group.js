@@ -29,7 +29,7 @@ export function Groups() {
     { heading: "Resources", cell: (group) => html`<${Resources} group=${group} />` },
     actionsColumn(nameOf, groupActions),
   ];
-  const advice = "you need one only for data on DRBD, a shared disk or a NAS. See `holdfast group create --help`";
+  const advice = "you need one only for data on DRBD, a shared disk or a NAS. See `holdfast group add --help`";
   return html`
     <${Section} title="Failover groups">
       <${Table} label="List of groups" columns=${columns} rows=${status.groups ?? []} id=${nameOf} first=${Infinity}

@@ -1,7 +1,7 @@
 // The views, and their places in the navigation.
 
-import { html } from "../base/lib.js";
-import { NotFound, Tabs } from "../parts/parts.js";
+import { html, useContext } from "../base/lib.js";
+import { Cluster, NotFound, Tabs } from "../parts/parts.js";
 import { Clients } from "./clients.js";
 import { Events } from "./events.js";
 import { AllExports } from "./exports.js";
@@ -54,12 +54,16 @@ export function locate(key) {
 }
 
 export function View({ path: [key = "", name, tab] }) {
+  const { status } = useContext(Cluster);
   const { section, page } = locate(key);
   if (!page) return html`<${NotFound} kind="view" name=${key} />`;
   if (name && page.Detail) return html`<${page.Detail} key=${name} name=${name} tab=${tab} />`;
+
+  // Most clusters have no failover group, and their users need not learn what one is.
+  const tabs = section.pages.filter((tab) => tab.key !== "groups" || tab === page || status.groups?.length > 0);
   return html`
     ${key && html`<h1>${section.label}</h1>`}
-    ${section.pages.length > 1 && html`<${Tabs} label="Tabs" tabs=${section.pages} current=${page} />`}
+    ${tabs.length > 1 && html`<${Tabs} label="Tabs" tabs=${tabs} current=${page} />`}
     <${page.View} />
   `;
 }

@@ -3,6 +3,7 @@
 import { html } from "../base/lib.js";
 import { op, usePoll } from "../base/api.js";
 import { duration, list, number, percent, rate } from "../base/format.js";
+import { useNames, withName } from "../base/known.js";
 import { useParameter } from "../base/route.js";
 import { Field } from "../parts/form.js";
 import { Bar, Empty, Link, Name, Note, Polled, Section } from "../parts/parts.js";
@@ -43,8 +44,11 @@ export function Top({ volume, limit = 15 }) {
   const sort = useParameter("sort");
   const measure = measures.find(({ key }) => key === sort.value) ?? measures[0];
   const poll = usePoll(op.Top.url({ volume, sort: measure.key, limit }), { every: 2 });
+  const userOf = (row) => ({ kind: "user", id: row.name.replace("uid ", "") });
+  const nameOf = useNames(poll.data?.users?.map(userOf));
 
-  function show({ clients, users, exports, files, missing }) {
+  function show({ clients, users: ids, exports, files, missing }) {
+    const users = ids?.map((row) => ({ ...row, name: withName(row.name, nameOf(userOf(row))) }));
     const lists = Object.entries({ Client: clients, User: users, Export: exports, File: files }).filter(
       ([, rows]) => rows?.length,
     );

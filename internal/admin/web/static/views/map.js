@@ -161,8 +161,14 @@ function Simulation({ whatIf, lost, onEnd }) {
   `;
 }
 
-const firstSteps =
-  "There are no volumes yet. To survive a failure, first add nodes until there are three, or two and a witness.";
+/** firstSteps says what a cluster without volumes lacks. */
+function firstSteps(nodes) {
+  const volume = "A volume is a replicated file system with an address that clients mount.";
+  if (nodes.length >= 3) return `Create the first volume. ${volume}`;
+  const missing = nodes.length === 1 ? "two more nodes, or a node and a witness" : "a third node or a witness";
+  return `There are no volumes yet. To survive a failure, the cluster also needs ${missing}.`;
+}
+
 const legend =
   "Each column is a machine. One node serves a volume's clients, " +
   "and the others keep copies so that they can take over.";
@@ -252,7 +258,7 @@ export function ClusterMap() {
         </table>
       <//>
       ${more}
-      <p class="muted legend">${rows.length === 0 ? firstSteps : legend}</p>
+      <p class="muted legend">${rows.length === 0 ? firstSteps(nodes) : legend}</p>
     <//>
   `;
 }

@@ -32,7 +32,7 @@ import { NodeHistory } from "./history.js";
 import { Alerts } from "./verdict.js";
 
 const nodeActions = (status, node) => [
-  actions.editNode(node),
+  actions.editNode(status, node),
   actions.toggleStandby(status, node),
   actions.replaceNode(status, node),
   actions.removeNode(status, node),

@@ -1,4 +1,4 @@
-// The first view: the verdict, the alerts, what is missing, and the picture of the cluster.
+// The first view: the verdict, alerts, capacity and throughput, the cluster, and what is missing.
 
 import { html, useContext } from "../base/lib.js";
 import { op } from "../base/api.js";
@@ -8,6 +8,7 @@ import { Cluster, Prose, Section, useRights, useEvents } from "../parts/parts.js
 import { addChannel, dismiss } from "../actions/cluster.js";
 import { addBackupJob } from "../actions/offsite.js";
 import { drill } from "../actions/volumes.js";
+import { Capacity, Throughput } from "./capacity.js";
 import { EventList } from "./events.js";
 import { Failovers, useFailovers } from "./failovers.js";
 import { ClusterMap } from "./map.js";
@@ -45,7 +46,7 @@ function Checklist() {
   const show = (item) => html`
     <li key=${item.code}>
       <span><${Prose} text=${item.text} /></span>
-      ${may(op.Apply) && buttons(item)}
+      ${may(op.Edit) && buttons(item)}
     </li>
   `;
   const codes = items.map(({ code }) => code);
@@ -65,6 +66,7 @@ export function Overview() {
     <${Verdict} />
     <div class="stack ${old ? "old" : ""}">
       <${Alerts} alerts=${status.alerts} />
+      ${status.volumes?.length > 0 && html`<div class="columns"><${Capacity} /><${Throughput} /></div>`}
       <${ClusterMap} />
       <${Checklist} />
       <div class="columns">

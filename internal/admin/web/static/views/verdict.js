@@ -3,7 +3,7 @@
 import { html, useContext } from "../base/lib.js";
 import { count, duration, list, time, visible } from "../base/format.js";
 import { Act } from "../parts/dialog.js";
-import { Badge, Cluster, Link, Marked, Prose, isolated, toneOf } from "../parts/parts.js";
+import { Badge, Cluster, Link, Marked, Prose, isolated, toneOf, useRights } from "../parts/parts.js";
 import { usePages } from "../parts/table.js";
 import { remediesOf } from "../actions/remedies.js";
 
@@ -38,7 +38,7 @@ function clientsAnswer({ volumes, groups: allGroups = [], alerts: allAlerts = []
   if (unsure.length) return [...unknown, `This node cannot see ${names(unsure)}.`];
   if (full.length) return ["bad", "Partly", `No space is left for new data in ${names(full)}.`];
   if (alerts.some((alert) => alert.code === "shut-out")) return ["warn", "Partly", "Some new clients cannot connect."];
-  if (all.length === 0) return ["plain", "Nothing to serve", "No volume or failover group is in use."];
+  if (all.length === 0) return ["plain", "Nothing to serve", allGroups.length ? "Everything is stopped." : ""];
   const clients = all.reduce((sum, service) => sum + (service.client_count ?? 0), 0);
   const what = [
     volumes?.length && count(volumes.length, "volume"),
@@ -103,9 +103,16 @@ const Answer = ({ question, answer: [tone, word, detail] }) => html`
   </div>
 `;
 
+/** headlineOf returns the verdict's text. That of an empty cluster names a command. */
+function headlineOf({ verdict, volumes, groups }) {
+  const isEmpty = verdict.severity === "ok" && !volumes?.length && !groups?.length;
+  return isEmpty ? "the cluster is ready for its first volume" : verdict.text;
+}
+
 export function Verdict() {
   const { status, old, at } = useContext(Cluster);
-  const { severity, text } = status.verdict;
+  const { severity } = status.verdict;
+  const text = headlineOf(status);
   const blind = old || isolated(status);
   return html`
     <div class="verdict ${old ? "plain" : toneOf(severity)}">
@@ -125,8 +132,22 @@ export function Verdict() {
 const restartAdvice =
   "on its machine, `systemctl start holdfast` starts it, and `journalctl -u holdfast` shows its log";
 
+/** withButtons replaces each command in a remedy with the label of its button. */
+function withButtons(remedy, actions) {
+  function replace(cited, verb, line) {
+    const action = actions.find(({ advisedAs }) => advisedAs === line);
+    const choose = { "run ": "choose ", "Run ": "Choose " }[verb] ?? "";
+    return action ? `${choose}“${action.label}”` : cited;
+  }
+  return remedy.replace(/(\b[Rr]un )?`([^`]*)`/g, replace);
+}
+
 function Alert({ alert }) {
   const { status } = useContext(Cluster);
+  const may = useRights();
+  const remedies = remediesOf(status, alert);
+  const offered = remedies.filter((step) => !step.href && may(step.operation));
+  const remedy = withButtons(alert.remedy ?? "", offered);
   const subject = ["volume", "group", "node"].find((kind) => alert[kind]);
   const link = subject && html`<${Link} kind="${subject}s" name=${alert[subject]} />`;
   const silent =
@@ -146,9 +167,9 @@ function Alert({ alert }) {
       ${alert.for_ns > 1e9 && html` <span class="muted">For ${duration(alert.for_ns)}.</span>`}
       ${subject && !alert.volume && html` <span class="muted">See ${subject} ${link}.</span>`}
     </p>
-    ${alert.remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${alert.remedy} /></p>`}
+    ${remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${remedy} /></p>`}
     ${silent && html`<p class="remedy muted"><${Prose} text=${restartAdvice} /></p>`}
-    <div class="tools remedies">${remediesOf(status, alert).map(button)}</div>
+    <div class="tools remedies">${remedies.map(button)}</div>
     ${details}
   `;
 }

@@ -2,7 +2,7 @@
 
 import { html, useContext } from "../base/lib.js";
 import { schemas } from "../base/api.js";
-import { fieldOf, textOf } from "../base/fields.js";
+import { byTopic, fieldOf, wordsOf } from "../base/fields.js";
 import { bytes, count, duration, rate, time } from "../base/format.js";
 import { useParameter } from "../base/route.js";
 import { Act, Actions, actionsColumn } from "../parts/dialog.js";
@@ -11,6 +11,7 @@ import {
   Bar,
   Cluster,
   DiskSpace,
+  Empty,
   Facts,
   Link,
   Name,
@@ -25,7 +26,8 @@ import {
   volumeState,
   useConfig,
 } from "../parts/parts.js";
-import { Search, Table, amountColumn } from "../parts/table.js";
+import { Search, Table, amountColumn, matching } from "../parts/table.js";
+import { shownElsewhere, volumeFields } from "../actions/settings.js";
 import {
   checkVolume,
   createVolume,
@@ -34,7 +36,6 @@ import {
   editVolume,
   moveVolume,
   repairVolume,
-  shownElsewhere,
 } from "../actions/volumes.js";
 import { Audit } from "./audit.js";
 import { VolumeClients } from "./clients.js";
@@ -190,35 +191,59 @@ function Summary({ volume }) {
 const VolumeEvents = ({ volume: { name } }) =>
   html`<${Failovers} poll=${useFailovers(name)} first=${3} /><${Events} about="volume ${name}" />`;
 
-function settingText(field, value) {
-  if (field.zero === "no limit" && textOf(field, value) === "none") return field.zero;
-  if (field.kind !== "group") return textOf(field, value) || "not set";
-  const present = field.children.filter(({ key }) => value?.[key] !== undefined);
-  return present.map((child) => `${child.key}: ${textOf(child, value[child.key])}`).join(", ");
+/** isChosen reports whether a setting differs from what a new volume has. */
+function isChosen(field, settings) {
+  const value = settings[field.key];
+  if (field.key === "listen") return !value.endsWith(":2049") || settings.address.kind === "listen";
+  return value !== undefined && String(value) !== field.default;
 }
 
+function Topics({ name, fields, settings }) {
+  const { status } = useContext(Cluster);
+  const columns = [
+    {
+      heading: "Setting",
+      kind: "grow",
+      cell: ({ label, hint }) => html`<b>${label}</b>${hint && html`<small><${Prose} text=${hint} /></small>`}`,
+    },
+    { heading: "Value", cell: (field) => html`<${Name} text=${wordsOf(field, settings[field.key])} />` },
+    actionsColumn(
+      ({ key }) => key,
+      ({ key }) => [editVolume(status, name, key)],
+    ),
+  ];
+  const topic = ([title = "Other", rows]) => html`
+    <div class="topic" key=${title}>
+      <h3>${title}</h3>
+      <${Table} label="Settings: ${title}" columns=${columns} rows=${rows} id=${({ key }) => key} />
+    </div>
+  `;
+  return byTopic(fields).map(topic);
+}
+
+/** Settings folds away the rare settings, unless they were changed or are searched for. */
 function Settings({ volume: { name } }) {
   const { status } = useContext(Cluster);
   const search = useParameter("q");
-  const fields = fieldOf(schemas.VolumeSpec, { omit: ["name", "group", ...shownElsewhere] }).children;
+  const layout = { omit: ["name", "group", ...shownElsewhere], fields: volumeFields(status) };
+  const texts = ({ key, label, hint, topic }) => [key, label, hint, topic];
+  const fields = matching(fieldOf(schemas.VolumeSpec, layout).children, search.value, texts);
 
   function show({ spec }) {
-    const settings = spec.volumes?.find((volume) => volume.name === name) ?? {};
-    const columns = [
-      {
-        heading: "Setting",
-        kind: "grow",
-        cell: ({ label, hint }) => html`<b>${label}</b><small><${Prose} text=${hint} /></small>`,
-      },
-      { heading: "Value", cell: (field) => html`<${Name} text=${settingText(field, settings[field.key])} />` },
-      actionsColumn(
-        ({ key }) => key,
-        ({ key }) => [editVolume(status, name, key)],
-      ),
-    ];
+    const settings = spec.volumes?.find((volume) => volume.name === name);
+    if (!settings || fields.length === 0) return html`<${Empty} title="Nothing matches" />`;
+
+    const isShown = (field) => search.value || field.common || isChosen(field, settings);
+    const rare = fields.filter((field) => !isShown(field));
+    const folded = html`
+      <details class="advanced">
+        <summary>Rarely needed settings</summary>
+        <${Topics} name=${name} fields=${rare} settings=${settings} />
+      </details>
+    `;
     return html`
-      <${Table} label="List of settings" columns=${columns} rows=${fields} id=${({ key }) => key} first=${Infinity}
-        query=${search.value} texts=${({ key, label, hint }) => [key, label, hint]} />
+      <${Topics} name=${name} fields=${fields.filter(isShown)} settings=${settings} />
+      ${rare.length > 0 && folded}
     `;
   }
   return html`
