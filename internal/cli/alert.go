@@ -2,7 +2,9 @@ package cli
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -18,10 +20,10 @@ func newAlert(o *options) *cobra.Command {
 		Use:   "alert",
 		Short: "Send alerts by mail, webhook or command",
 		Long: `A channel gets one message when alerts begin, and one when they end. Nothing is sent during
-maintenance. ` + "`holdfast status`" + ` shows the current alerts.
+maintenance. ` + "`holdfast alert list`" + ` shows the current alerts and the channels.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast alert add chat --webhook-file secret:chat\n  holdfast alert test",
+		Example: "  holdfast alert add chat --webhook https://chat.example.com/hooks/TOKEN\n  holdfast alert test",
 	}
 	cmd.AddCommand(newAlertAdd(o), newAlertList(o), newAlertRemove(o), newAlertTest(o))
 	return cmd
@@ -52,24 +54,37 @@ func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) er
 
 func newAlertAdd(o *options) *cobra.Command {
 	var settings settingFlags[config.Channel]
+	var url string
+
 	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a channel for alerts",
-		Long: `Add a channel that sends mail (--to), calls a webhook (--webhook-file) or runs a program (--command).
+		Long: `Add a channel that sends mail (--to), calls a webhook (--webhook) or runs a program (--command).
 
-Any data node may have to send. Store the password or the URL with ` + "`holdfast config secret set`" + `, and
+A webhook's URL is a secret, so the cluster stores it encrypted and never shows it. To keep it out of
+your shell's history, write --webhook -, and the command asks for it. Repeat the command to replace it.
+
+Any data node may have to send. Store a mail password with ` + "`holdfast config secret set`" + `, and
 name it as secret:NAME. A program, or a file with the secret, must be in /etc/holdfast/notify on each
 data node, and readable by the user holdfast. Then run ` + "`holdfast alert test`" + `.
 
 Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast alert add ops --to ops@example.com --from nfs@example.com --server smtp.example.com:587 \
     --user nfs --password-file secret:smtp
-  holdfast alert add chat --webhook-file secret:chat
+  holdfast alert add chat --webhook https://chat.example.com/hooks/TOKEN
   holdfast alert add pager --command /etc/holdfast/notify/page --severity down`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			channel := settings.value()
 			channel.Name = args[0]
+
+			if strings.Contains(channel.Webhook.URLFile, "://") {
+				return usagef("--webhook-file takes a file: pass the URL with --webhook")
+			}
+			hasURL := cmd.Flags().Changed("webhook")
+			if hasURL {
+				channel.Webhook.URLFile = "secret:" + urlSecretOf(channel.Name)
+			}
 
 			// Only a whole Spec can be validated, so the channel gets one of its own.
 			alone := config.Spec{Notify: []config.Channel{channel}}
@@ -77,17 +92,18 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
 				return usagef("%w\nsee `holdfast alert add --help`", err)
 			}
 
-			res, err := o.editChannels(cmd, func(cfg *api.Config) error {
-				switch i := slices.Index(channelNames(cfg), channel.Name); {
-				case i < 0:
-					cfg.Spec.Notify = append(cfg.Spec.Notify, channel)
-				case !cfg.Spec.Notify[i].Equal(&channel):
-					return fmt.Errorf("channel %s exists with other settings: remove it first, or choose another name",
-						channel.Name)
+			if hasURL {
+				if err := o.storeURL(cmd, &channel, url); err != nil {
+					return err
 				}
-				return nil
-			})
+			}
+			res, err := o.editChannels(cmd, func(cfg *api.Config) error { return addChannel(cfg, &channel) })
 			if err != nil {
+				// After a timeout, the channel may yet be added.
+				refused := api.ErrorFrom(err).Status < http.StatusInternalServerError
+				if hasURL && refused {
+					o.dropURL(cmd, channel.Name)
+				}
 				return err
 			}
 
@@ -98,16 +114,78 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
 		},
 	}
 
+	cmd.Flags().StringVar(&url, "webhook", "", "the `URL` to post JSON to, or - to read it from standard input")
 	settings.register(o, cmd)
+	cmd.MarkFlagsMutuallyExclusive("webhook", "webhook-file")
 	return cmd
+}
+
+// addChannel adds a channel to a configuration, unless that has it already.
+func addChannel(cfg *api.Config, channel *config.Channel) error {
+	switch i := slices.Index(channelNames(cfg), channel.Name); {
+	case i < 0:
+		cfg.Spec.Notify = append(cfg.Spec.Notify, *channel)
+	case !cfg.Spec.Notify[i].Equal(channel):
+		return fmt.Errorf("channel %s exists with other settings: remove it first, or choose another name",
+			channel.Name)
+	}
+	return nil
+}
+
+// urlSecretOf returns the name of the secret in which --webhook stores a channel's URL.
+func urlSecretOf(channel string) string {
+	const prefix = "url-of-"
+	const maxNameBytes = 63
+	if len(prefix+channel) <= maxNameBytes {
+		return prefix + channel
+	}
+	return fmt.Sprintf("%s%.12x", prefix, sha256.Sum256([]byte(channel)))
+}
+
+// storeURL stores the URL of a channel that is about to be added. The URL "-" is read from standard
+// input.
+func (o *options) storeURL(cmd *cobra.Command, channel *config.Channel, url string) error {
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return err
+	}
+
+	// A refused command must not have redirected a channel that exists.
+	name := urlSecretOf(channel.Name)
+	for _, other := range cfg.Spec.Notify {
+		if other.Name != channel.Name && other.Webhook == channel.Webhook {
+			return fmt.Errorf("channel %s uses the secret %s: choose another name for this channel", other.Name, name)
+		}
+	}
+	if err := addChannel(cfg, channel); err != nil {
+		return err
+	}
+
+	if url == "-" {
+		if url, err = readSecretValue(cmd.Context(), o, config.WebhookURL); err != nil {
+			return fmt.Errorf("read the URL: %w", err)
+		}
+	}
+	_, err = o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.SetSecret(ctx, name, api.SecretRequest{Kind: string(config.WebhookURL), Value: url, Replace: true})
+	})
+	return err
+}
+
+// dropURL removes the secret that storeURL has made for a channel. The cluster refuses that while a
+// channel uses it, and one that is left over does no harm.
+func (o *options) dropURL(cmd *cobra.Command, channel string) {
+	_, _ = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.RemoveSecret(ctx, urlSecretOf(channel))
+	})
 }
 
 func newAlertList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the channels for alerts",
-		Long: `List the channels. ` + "`holdfast status`" + ` lists the alerts themselves.
+		Use:   "list",
+		Short: "List the current alerts, and the channels that they are sent to",
+		Long: `List the current alerts, and the channels. With -o json, the list has only the channels; the alerts
+are in the output of ` + "`holdfast status -o json`" + `.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast alert list",
@@ -118,6 +196,12 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				return err
 			}
 
+			if !o.json() {
+				if err := o.printCurrentAlerts(cmd); err != nil {
+					return err
+				}
+			}
+
 			channels := append([]config.Channel{}, cfg.Spec.Notify...) // JSON must have [], not null
 			columns := []string{"CHANNEL", "SEVERITY", "DESTINATION"}
 			row := func(ch config.Channel) []any { return []any{ch.Name, ch.LeastSeverity(), ch.Destination()} }
@@ -126,28 +210,48 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 	}
 }
 
+// printCurrentAlerts prints the alerts as the status does, and an empty line.
+func (o *options) printCurrentAlerts(cmd *cobra.Command) error {
+	status, err := ask(cmd, o, o.status)
+	if err != nil {
+		return err
+	}
+
+	if len(status.Alerts) == 0 {
+		o.sayf("there are no alerts")
+	} else {
+		printStatusVerdict(o, &status)
+	}
+	o.sayf("")
+	return nil
+}
+
 func newAlertRemove(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "remove NAME",
-		Aliases: []string{"rm"},
-		Short:   "Remove a channel",
-		Long: `Stop sending alerts to a channel.
+		Use:   "remove NAME",
+		Short: "Remove a channel",
+		Long: `Stop sending alerts to a channel. A URL that was given with --webhook is forgotten.
 
 Exit code: 0 if the channel was removed, 1 otherwise.`,
 		Example:           "  holdfast alert remove chat",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(channelNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			var hadURL bool
 			res, err := o.editChannels(cmd, func(cfg *api.Config) error {
 				i := slices.Index(channelNames(cfg), args[0])
 				if i < 0 {
 					return api.NotFound("channel", args[0], channelNames(cfg))
 				}
+				hadURL = cfg.Spec.Notify[i].Webhook.URLFile == "secret:"+urlSecretOf(args[0])
 				cfg.Spec.Notify = slices.Delete(cfg.Spec.Notify, i, i+1)
 				return nil
 			})
 			if err != nil {
 				return err
+			}
+			if hadURL {
+				o.dropURL(cmd, args[0])
 			}
 
 			return o.print(res, func() error {

@@ -68,7 +68,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.printAudit(found, len(volumes) > 1 /* withVolume */); err != nil {
+			if err := o.printAudit(cmd.Context(), found, len(volumes) > 1 /* withVolume */); err != nil {
 				return err
 			}
 			o.warnOfUnaudited(&cfg.Spec, volumes, search.Path)
@@ -221,7 +221,7 @@ func (o *options) searchAudit(
 
 // printAudit prints the records as a table, or as one line of JSON each. The table has the column
 // VOLUME only if withVolume is set.
-func (o *options) printAudit(found api.Audit, withVolume bool) error {
+func (o *options) printAudit(ctx context.Context, found api.Audit, withVolume bool) error {
 	if found.More {
 		fmt.Fprintln(o.errOut, "these are the newest matches; for older ones, use -n or --until")
 	}
@@ -240,12 +240,18 @@ func (o *options) printAudit(found api.Audit, withVolume bool) error {
 	if withVolume {
 		firstColumn = 0
 	}
-	row := func(record api.AuditRecord) []any { return auditRow(record)[firstColumn:] }
+
+	var users []ownerID
+	for _, record := range slices.Backward(found.Records) {
+		users = append(users, userOf(&record))
+	}
+	names := o.ownerNames(ctx, users)
+	row := func(record api.AuditRecord) []any { return auditRow(record, names)[firstColumn:] }
 	return printList(o, found.Records, "no record matches", columns[firstColumn:], row)
 }
 
 // auditRow returns a record's cells for all the columns of printAudit.
-func auditRow(record api.AuditRecord) []any {
+func auditRow(record api.AuditRecord, names ownerNames) []any {
 	what := record.Path
 	if record.To != "" {
 		what += " -> " + record.To
@@ -266,7 +272,7 @@ func auditRow(record api.AuditRecord) []any {
 	if record.Result != "ok" {
 		result = cell{cmp.Or(record.Result, "-"), warn}
 	}
-	user := api.Printable(cmp.Or(record.Principal, record.User))
+	user := api.Printable(cmp.Or(record.Principal, record.User)) + names.suffix(userOf(&record))
 	return []any{
 		record.Volume, timeText(record.Time), record.Client, user, record.Op, result,
 		api.Printable(what + record.Detail),

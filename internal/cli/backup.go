@@ -18,20 +18,19 @@ import (
 
 func newBackup(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "backup",
-		Aliases: []string{"backups"},
-		Short:   "Manage backups in a directory or in S3",
+		Use:   "backup",
+		Short: "Manage backups in a directory or in S3",
 		Long: `A backup job takes snapshots of a volume's exports on a schedule, and saves what has changed in a
 repository: a directory or a prefix in S3. The volume's leader runs it, and the next leader continues
 after a failover. JOB may be omitted if the volume has only one.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast backup set main nightly --repository s3://backups/main --key-file main.key
+		Example: `  holdfast backup add main nightly --repository s3://backups/main --key-file main.key
   holdfast backup list
   holdfast backup restore main --path /data/report.txt --to /data/report.old`,
 	}
-	cmd.AddCommand(newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o), newBackupVerify(o),
-		newBackupRestore(o), newBackupChangeKey(o))
+	cmd.AddCommand(newBackupAdd(o), newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o),
+		newBackupVerify(o), newBackupRestore(o), newBackupChangeKey(o))
 	return cmd
 }
 
@@ -51,15 +50,38 @@ func optionalArg(args []string, i int) string {
 	return ""
 }
 
+func newBackupAdd(o *options) *cobra.Command {
+	return o.onlyNew(newBackupChange(o), func(cfg *api.Config, args []string) error {
+		if spec := cfg.Spec.Volume(args[0]); spec != nil && spec.Backup(args[1]) != nil {
+			return fmt.Errorf("job %[2]s exists already: change it with `holdfast backup set %[1]s %[2]s`",
+				args[0], args[1])
+		}
+		return nil
+	})
+}
+
 func newBackupSet(o *options) *cobra.Command {
+	cmd := newBackupChange(o)
+	cmd.Use = "set VOLUME JOB FLAGS..."
+	cmd.Short = "Change a backup job"
+	cmd.Long = `Change only the settings given as flags, which ` + "`holdfast backup add --help`" + ` explains. A job that
+does not exist is added. To replace the key of existing backups, use ` + "`holdfast backup change-key`" + `.
+
+Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`
+	cmd.Example = `  holdfast backup set main nightly --at 03:30 --keep daily=14
+  holdfast backup set main hourly --rate 2MiB   # also slows a running backup`
+	return cmd
+}
+
+// newBackupChange returns a command that adds or changes a job, with the help for adding one.
+func newBackupChange(o *options) *cobra.Command {
 	var settings settingFlags[config.Backup]
 	var force, takeOver, yes bool
 
 	cmd := &cobra.Command{
-		Use:        "set VOLUME JOB --repository LOCATION",
-		SuggestFor: []string{"add", "create"},
-		Short:      "Add or change a backup job",
-		Long: `Add a backup job, or change only the settings given as flags. The first backup starts at once.
+		Use:   "add VOLUME JOB --repository LOCATION",
+		Short: "Add a backup job",
+		Long: `Add a backup job. The first backup starts at once.
 
 A directory must be the same storage on all data nodes. If you run the command as root on a node, it
 creates the directory, or gives an empty one to the node's user.
@@ -74,11 +96,10 @@ this job's --keep, and the former job can add no more.
 If the first backup would delete any, the command says how many and needs --yes.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
-		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
-  holdfast backup set main archive --repository /mnt/archive/main --day-of-month 1 --keep monthly=24
-  holdfast backup set main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
-    --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12
-  holdfast backup set main hourly --rate 2MiB   # also slows a running backup`,
+		Example: `  holdfast backup add main nightly --repository /mnt/backups/main --at 02:30
+  holdfast backup add main archive --repository /mnt/archive/main --day-of-month 1 --keep monthly=24
+  holdfast backup add main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
+    --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -350,7 +371,7 @@ func (o *options) listBackupJobs(cmd *cobra.Command) error {
 		every := config.Duration(row.Spec.Interval()).String()
 		return []any{row.Volume, row.Spec.Name, row.Spec.Repository.Location, every, newest, state}
 	}
-	return printList(o, rows, "no backup jobs found: add one with `holdfast backup set`", columns, cells)
+	return printList(o, rows, "no backup jobs found: add one with `holdfast backup add`", columns, cells)
 }
 
 func newBackupList(o *options) *cobra.Command {

@@ -15,9 +15,8 @@ func newBackupChangeKey(o *options) *cobra.Command {
 	var location settingFlags[config.Repository]
 
 	cmd := &cobra.Command{
-		Use:        "change-key (VOLUME [JOB] | --repository LOCATION --key-file FILE) --new-key-file FILE",
-		SuggestFor: []string{"key", "rekey", "rotate"},
-		Short:      "Replace the key of encrypted backups",
+		Use:   "change-key (VOLUME [JOB] | --repository LOCATION --key-file FILE) --new-key-file FILE",
+		Short: "Replace the key of encrypted backups",
 		Long: `Replace the key of a job and its repository, without writing the data again. First put the new key into
 a new stored secret (secret:NAME) or a new file in /etc/holdfast/secrets on each data node, and keep a
 copy outside the cluster. A running backup continues with the new key. If the command is interrupted,

@@ -30,19 +30,19 @@ any data node: ` + "`holdfast --node a.example.com --cert admin.pem status`" + `
 certificates and renew them automatically.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast cert create alice --out alice.pem\n  holdfast cert list\n  holdfast cert revoke 1f2e3d",
+		Example: "  holdfast cert add alice --out alice.pem\n  holdfast cert list\n  holdfast cert revoke 1f2e3d",
 	}
-	cmd.AddCommand(newCertCreate(o), newCertList(o), newCertRevoke(o), newCertRotate(o))
+	cmd.AddCommand(newCertAdd(o), newCertList(o), newCertRevoke(o), newCertRotate(o))
 	return cmd
 }
 
-func newCertCreate(o *options) *cobra.Command {
+func newCertAdd(o *options) *cobra.Command {
 	var lifetime time.Duration
 	var file string
 	var readOnly, mirror, nfs bool
 
 	cmd := &cobra.Command{
-		Use:   "create NAME",
+		Use:   "add NAME",
 		Short: "Create a certificate for an administrator, a monitoring system or an NFS client",
 		Long: `Create a key and have the cluster sign a certificate for it. The result is one PEM file for --cert
 that holds the key, the certificate and the cluster's certificate authority. The key never leaves
@@ -54,10 +54,10 @@ and can only send changes to the mirrors that accept NAME. An --nfs certificate 
 that mounts with xprtsec=mtls, and has no other rights. Both are valid for five years by default.
 
 Exit code: 0 if the certificate was created, 1 otherwise.`,
-		Example: `  holdfast cert create alice --out alice.pem
-  holdfast cert create ci --lifetime 24h > ci.pem
-  holdfast cert create nagios --read-only --out nagios.pem
-  holdfast cert create web1 --nfs --out web1.pem
+		Example: `  holdfast cert add alice --out alice.pem
+  holdfast cert add ci --lifetime 24h > ci.pem
+  holdfast cert add nagios --read-only --out nagios.pem
+  holdfast cert add web1 --nfs --out web1.pem
   holdfast --node a.example.com --cert alice.pem status`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -146,9 +146,8 @@ func (o *options) outputCert(file, bundle string, res *api.CertificateResult) er
 
 func newCertList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the certificates of administrators and NFS clients",
+		Use:   "list",
+		Short: "List the certificates of administrators and NFS clients",
 		Long: `List the certificates that the cluster has issued: the requester and the certificate used for
 the request, the creation and expiry times, and whether each is revoked. Expired certificates drop
 off the list after a while.
@@ -166,7 +165,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			columns := []string{
 				"SERIAL", "NAME", "ISSUED BY", "USING", "SIGNED ON", "ISSUED", "EXPIRES", "ACCESS", "STATE",
 			}
-			return printList(o, all, "no certificates found: create one with `holdfast cert create`", columns, certRow)
+			return printList(o, all, "no certificates found: create one with `holdfast cert add`", columns, certRow)
 		},
 	}
 }

@@ -102,7 +102,7 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"move", "--data", dir}, ExitFailed, "", none},
 		{[]string{"config", "diff", "-f", file("spec.yaml", examples.Cluster), "--data", dir}, ExitUsage, "", none},
 		{[]string{"config", "apply", "--data", dir}, ExitUsage, "", "use -f FILE"},
-		{[]string{"status", "--node", "h"}, ExitUsage, "", "holdfast cert create"},
+		{[]string{"status", "--node", "h"}, ExitUsage, "", "holdfast cert add"},
 		{[]string{"status", "--cert", good}, ExitUsage, "", "specify the node with --node"},
 		{[]string{"status", "--node", "h", "--cert", good}, ExitUsage, "", "the file must contain"},
 		{[]string{"status", "--node", "h", "--cert", good, "--data", dir}, ExitUsage, "", "use only one of them"},

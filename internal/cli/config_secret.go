@@ -17,15 +17,13 @@ import (
 
 func newConfigSecret(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "secret",
-		Aliases: []string{"secrets"},
-		Short:   "Store the secrets of channels, backups and mirrors in the cluster",
+		Use:   "secret",
+		Short: "Store the secrets of channels, backups and mirrors in the cluster",
 		Long: `A stored secret reaches all data nodes, including later ones. Write secret:NAME where a channel, a
 backup job or a mirror takes the name of a file. No command shows the value again.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast config secret set chat --kind webhook-url < url.txt
-  holdfast alert add chat --webhook-file secret:chat
+		Example: `  holdfast config secret set main-key --kind backup-key < main.key
   holdfast config secret list`,
 	}
 	cmd.AddCommand(newSecretSet(o), newSecretList(o), newSecretRemove(o))
@@ -102,9 +100,8 @@ func readSecretValue(ctx context.Context, o *options, kind config.SecretKind) (s
 
 func newSecretList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the stored secrets, without their values",
+		Use:   "list",
+		Short: "List the stored secrets, without their values",
 		Long: `List the stored secrets, and the channels, backup jobs and mirrors that use them.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
@@ -127,9 +124,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 
 func newSecretRemove(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "remove NAME",
-		Aliases: []string{"rm"},
-		Short:   "Remove a stored secret that is not in use",
+		Use:   "remove NAME",
+		Short: "Remove a stored secret that is not in use",
 		Long: `Remove a stored secret that no channel, backup job or mirror uses. Backups that were encrypted with a
 removed key can be read only with your own copy of it.
 

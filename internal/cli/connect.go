@@ -36,7 +36,7 @@ func (o *options) client() (*client.Client, error) {
 		file = os.Getenv("HOLDFAST_CERT")
 	}
 	if file == "" {
-		return nil, usagef("a remote node requires a certificate: create one on a node with `holdfast cert create`, " +
+		return nil, usagef("a remote node requires a certificate: create one on a node with `holdfast cert add`, " +
 			"and pass the file with --cert")
 	}
 

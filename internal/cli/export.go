@@ -22,9 +22,8 @@ import (
 
 func newExport(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "export",
-		Aliases: []string{"exports"},
-		Short:   "Manage exports: the directories that clients can mount",
+		Use:   "export",
+		Short: "Manage exports: the directories that clients can mount",
 		Long: `An export is a directory of a volume that clients can mount. Its client list specifies which clients
 may mount it, and with which options.
 
@@ -361,9 +360,8 @@ func editClients(export *config.Export, add []config.Client, remove []string) er
 
 func newExportList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list [VOLUME]",
-		Aliases: []string{"ls"},
-		Short:   "List the exports",
+		Use:   "list [VOLUME]",
+		Short: "List the exports",
 		Long: `List the exports of one volume or of all volumes.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
@@ -538,9 +536,8 @@ func newExportRemove(o *options) *cobra.Command {
 	var yes string
 
 	cmd := &cobra.Command{
-		Use:     "remove VOLUME PATH",
-		Aliases: []string{"rm", "delete"},
-		Short:   "Stop exporting a directory",
+		Use:   "remove VOLUME PATH",
+		Short: "Stop exporting a directory",
 		Long: `Remove an export. Clients that have it mounted lose access immediately. The files and snapshots stay in
 the volume and become available if you export the directory again.
 

@@ -19,9 +19,8 @@ import (
 
 func newFile(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "file",
-		Aliases: []string{"files"},
-		Short:   "Find and restore files from snapshots and backups",
+		Use:   "file",
+		Short: "Find and restore files from snapshots and backups",
 		Long: `Find an earlier version of a file or a directory, and restore it. No mount is needed, and no command
 shows the content of a file.
 
@@ -96,7 +95,12 @@ line is wrong, 1 otherwise.`,
 			if query.Deleted {
 				columns = append(columns, "DELETED AFTER")
 			}
-			row := func(entry api.FileEntry) []any { return fileRow(&entry)[:len(columns)] }
+			var owners []ownerID
+			for _, entry := range list.Entries {
+				owners = append(owners, unixUser(entry.UID), unixGroup(entry.GID))
+			}
+			names := o.ownerNames(cmd.Context(), owners)
+			row := func(entry api.FileEntry) []any { return fileRow(&entry, names)[:len(columns)] }
 			err = o.print(list, func() error { return printList(o, list.Entries, "no entries", columns, row) })
 			if err == nil && list.Next != "" {
 				return withCode(ExitAttention, errors.New("there may be more entries: use --match, or raise -n"))
@@ -135,14 +139,16 @@ func collectFiles(
 	}
 }
 
-func fileRow(entry *api.FileEntry) []any {
+func fileRow(entry *api.FileEntry, names ownerNames) []any {
 	// A quoted path is shown in full, because only that form can be typed again.
 	name := filePathText(entry.Path)
 	if path.IsAbs(name) {
 		name = entry.Name
 	}
+
+	owner := names.nameOrID(unixUser(entry.UID)) + ":" + names.nameOrID(unixGroup(entry.GID))
 	return []any{
-		fmt.Sprintf("%04o", entry.Mode), fmt.Sprintf("%d:%d", entry.UID, entry.GID),
+		fmt.Sprintf("%04o", entry.Mode), owner,
 		fileSizeText(entry.Kind, entry.Size), timeText(entry.Modified), name, entry.Snapshot,
 	}
 }
@@ -171,7 +177,8 @@ be searched completely; 2 if the command line is wrong; 1 otherwise.`,
 
 			o.warn(found.Warnings)
 			err = o.print(found, func() error {
-				o.sayf("%s: %s\n", filePathText(found.Path), fileStateText(&found))
+				names := o.ownerNames(cmd.Context(), []ownerID{userOf(found.Removal)})
+				o.sayf("%s: %s\n", filePathText(found.Path), fileStateText(&found, names))
 				columns := []string{"AS OF", "SIZE", "MODIFIED", "IN"}
 				return printList(o, found.Versions, "no snapshot or backup has it", columns, fileVersionRow)
 			})
@@ -184,7 +191,7 @@ be searched completely; 2 if the command line is wrong; 1 otherwise.`,
 }
 
 // fileStateText describes the current file, or what has become of it.
-func fileStateText(found *api.FileVersions) string {
+func fileStateText(found *api.FileVersions, names ownerNames) string {
 	record := found.Removal
 	switch {
 	case found.Current != nil:
@@ -195,7 +202,7 @@ func fileStateText(found *api.FileVersions) string {
 		return "does not exist, and the audit log has no record of its removal"
 	}
 
-	user := api.Printable(cmp.Or(record.Principal, record.User))
+	user := api.Printable(cmp.Or(record.Principal, record.User)) + names.suffix(userOf(record))
 	if record.Client != "" {
 		user = "user " + user + " on " + record.Client
 	}

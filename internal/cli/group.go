@@ -16,9 +16,8 @@ import (
 //nolint:lll // an example is one line, so that it can be copied
 func newGroup(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "group",
-		Aliases: []string{"groups"},
-		Short:   "Manage failover groups: storage and services that move together",
+		Use:   "group",
+		Short: "Manage failover groups: storage and services that move together",
 		Long: `A failover group is a list of resources that run together on one node, such as a file system on a
 shared disk, a service and an address. They start in list order and stop in reverse. If the node is
 lost or a resource fails, the group starts on another node.
@@ -26,22 +25,22 @@ lost or a resource fails, the group starts on another node.
 Each machine that runs groups needs a second service: ` + "`systemctl enable --now holdfast-groups`" + `.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
+		Example: `  holdfast group add web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
   holdfast group list
   holdfast move web --to b`,
 	}
-	cmd.AddCommand(newGroupCreate(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o),
-		newGroupRetry(o), newGroupDelete(o))
+	cmd.AddCommand(newGroupAdd(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o),
+		newGroupRetry(o), newGroupRemove(o))
 	return cmd
 }
 
 //nolint:lll // an example is one line, so that it can be copied
-func newGroupCreate(o *options) *cobra.Command {
+func newGroupAdd(o *options) *cobra.Command {
 	var flags groupFlags
 	var noWait bool
 
 	cmd := &cobra.Command{
-		Use:   "create NAME RESOURCE...",
+		Use:   "add NAME RESOURCE...",
 		Short: "Create a failover group",
 		Long: `Create a failover group from the resource flags, in the order given, and wait until it is running. If
 some of the resources are already running on a node, the group starts there and nothing is stopped.
@@ -50,9 +49,9 @@ A file for ` + "`holdfast config apply`" + ` supports more settings than the fla
 ` + "`holdfast config show --example`" + `.
 
 Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
-  holdfast group create app --storage shared --exec /usr/local/bin/app-control --nodes a,b --prefer a --monitor 'port 9000'
-  holdfast group create db --lvm data --mount '/dev/data/db /var/lib/db xfs' --ocf 'heartbeat:mysql binary=/usr/sbin/mariadbd'`,
+		Example: `  holdfast group add web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
+  holdfast group add app --storage shared --exec /usr/local/bin/app-control --nodes a,b --prefer a --monitor 'port 9000'
+  holdfast group add db --lvm data --mount '/dev/data/db /var/lib/db xfs' --ocf 'heartbeat:mysql binary=/usr/sbin/mariadbd'`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			spec := config.NewGroup(args[0])
@@ -106,9 +105,8 @@ func (o *options) awaitGroup(
 
 func newGroupList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the failover groups",
+		Use:   "list",
+		Short: "List the failover groups",
 		Long: `List the failover groups with their states, their nodes, and what prevents two nodes from running
 each group at the same time.
 
@@ -125,7 +123,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				status.Groups = []api.GroupStatus{} // JSON must have [], not null
 			}
 			return printList(o, status.Groups,
-				"there are no failover groups yet: create one with `holdfast group create`", groupColumns, groupCells)
+				"there are no failover groups yet: create one with `holdfast group add`", groupColumns, groupCells)
 		},
 	}
 }

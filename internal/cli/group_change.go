@@ -195,17 +195,16 @@ Exit code: 0 if the failures were cleared, 1 otherwise.`,
 	}
 }
 
-func newGroupDelete(o *options) *cobra.Command {
+func newGroupRemove(o *options) *cobra.Command {
 	var noWait bool
 	cmd := &cobra.Command{
-		Use:     "delete NAME",
-		Aliases: []string{"rm", "remove"},
-		Short:   "Stop and delete a group",
+		Use:   "remove NAME",
+		Short: "Stop and delete a group",
 		Long: `Stop a failover group, wait until it is not running on any node, and delete it. The data on its
 storage is kept.
 
 Exit code: 0 if the group was deleted, 1 otherwise.`,
-		Example:           "  holdfast group delete web",
+		Example:           "  holdfast group remove web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {

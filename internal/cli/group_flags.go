@@ -140,7 +140,7 @@ func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 		spec.Resources = slices.Clone(f.resources)
 	}
 	if len(spec.Resources) == 0 {
-		// Only a new group can have none, and `group create` has its own message for that.
+		// Only a new group can have none, and `group add` has its own message for that.
 		return nil
 	}
 

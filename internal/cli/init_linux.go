@@ -99,7 +99,7 @@ wrong; 1 otherwise.`,
 				"add other machines:  holdfast node add" + host.dataFlag() +
 					"   (prints the command to run there; three nodes, or two and a witness, " +
 					"survive the loss of any one)",
-				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 " +
+				"create a volume:     holdfast volume add main --address IP/LENGTH --export /data --mode 0777 " +
 					"--client 'NETWORK:rw'" + host.dataFlag(),
 			}
 			return host.startNode(cmd, id, &flags, next)

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -15,19 +16,18 @@ import (
 
 func newMirror(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "mirror",
-		Aliases: []string{"mirrors"},
-		Short:   "Manage mirrors of exports in another cluster",
+		Use:   "mirror",
+		Short: "Manage mirrors of exports in another cluster",
 		Long: `A mirror pairs an export with one in another cluster. One side is writable, and sends its changes at
 an interval. The other side is read-only until it is promoted.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast mirror set main /data --accept paris      # in the receiving cluster,
+		Example: `  holdfast mirror add main /data --accept paris      # in the receiving cluster,
   holdfast mirror demote main /data                  # whose export is empty
-  holdfast mirror set main /data --to lyon1,lyon2 --certificate-file lyon.pem   # in the source
+  holdfast mirror add main /data --to lyon1,lyon2 --certificate-file lyon.pem   # in the source
   holdfast mirror list`,
 	}
-	cmd.AddCommand(newMirrorSet(o), newMirrorRemove(o), newMirrorList(o))
+	cmd.AddCommand(newMirrorAdd(o), newMirrorSet(o), newMirrorRemove(o), newMirrorList(o))
 	cmd.AddCommand(newMirrorSync(o), newMirrorPromote(o), newMirrorDemote(o))
 	return cmd
 }
@@ -70,17 +70,40 @@ func mirroredExports(c *api.Config) (paths []string) {
 	return slices.Compact(paths)
 }
 
+func newMirrorAdd(o *options) *cobra.Command {
+	return o.onlyNew(newMirrorChange(o), func(cfg *api.Config, args []string) error {
+		export := cleanPath(args[1])
+		if spec := cfg.Spec.Volume(args[0]); spec != nil && spec.Mirror(export) != nil {
+			return fmt.Errorf("%s has a mirror already: change it with `holdfast mirror set`", export)
+		}
+		return nil
+	})
+}
+
 func newMirrorSet(o *options) *cobra.Command {
+	cmd := newMirrorChange(o)
+	cmd.Use = "set VOLUME EXPORT FLAGS..."
+	cmd.Short = "Change this cluster's side of a mirror"
+	cmd.Long = `Change only the settings given as flags, which ` + "`holdfast mirror add --help`" + ` explains. A mirror
+that does not exist is added.
+
+Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 otherwise.`
+	cmd.Example = "  holdfast mirror set main /data --every 5m"
+	return cmd
+}
+
+// newMirrorChange returns a command that adds or changes a mirror, with the help for adding one.
+func newMirrorChange(o *options) *cobra.Command {
 	var settings settingFlags[config.Mirror]
 	cmd := &cobra.Command{
-		Use:   "set VOLUME EXPORT FLAGS...",
-		Short: "Add or change this cluster's side of a mirror",
-		Long: `Add a mirror, or change only the settings given as flags. A side needs --accept to receive changes, and
+		Use:   "add VOLUME EXPORT FLAGS...",
+		Short: "Add this cluster's side of a mirror",
+		Long: `Add a mirror. A side needs --accept to receive changes, and
 --to and --certificate-file to send them. Give both sides all three, so that the mirror can be
-reversed. The receiving cluster issues the certificate, with ` + "`holdfast cert create NAME --mirror`" + `.
+reversed. The receiving cluster issues the certificate, with ` + "`holdfast cert add NAME --mirror`" + `.
 
 Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 otherwise.`,
-		Example: "  holdfast mirror set main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem " +
+		Example: "  holdfast mirror add main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem " +
 			"--accept lyon --every 1m --rate 2MiB",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
@@ -233,7 +256,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 
 			columns := []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}
-			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", columns, mirrorCells)
+			return printList(o, rows, "no mirrors found: add one with `holdfast mirror add`", columns, mirrorCells)
 		},
 	}
 }

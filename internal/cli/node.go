@@ -14,9 +14,8 @@ import (
 
 func newNode(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "node",
-		Aliases: []string{"nodes"},
-		Short:   "Add, replace, upgrade and remove nodes",
+		Use:   "node",
+		Short: "Add, replace, upgrade and remove nodes",
 		Long: `Nodes are the machines of the cluster. Data nodes hold copies of volumes. A witness holds no data but
 has a vote: if two data nodes lose contact with each other, it decides which one continues.
 
@@ -35,9 +34,8 @@ Exit code: 2 without a subcommand.`,
 
 func newNodeList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the nodes",
+		Use:   "list",
+		Short: "List the nodes",
 		Long: `List the nodes: whether they respond, which volumes they hold and lead, and when their certificates
 expire. Nodes renew their certificates automatically.
 
@@ -137,9 +135,8 @@ Exit code: 0 if the token was created, 1 otherwise.`,
 func newNodeRemove(o *options) *cobra.Command {
 	var force, noWait bool
 	cmd := &cobra.Command{
-		Use:     "remove NAME",
-		Aliases: []string{"rm"},
-		Short:   "Remove a node from the cluster",
+		Use:   "remove NAME",
+		Short: "Remove a node from the cluster",
 		Long: `Remove a node from the cluster. Other nodes take over its volumes and copies, and then its
 certificate is revoked. Copying can take a long time; the removal continues if you interrupt the
 command, and cannot be called off. Run it on another node, because the removed node cannot tell when

@@ -26,12 +26,11 @@ import (
 
 func newNodeDisk(host *machine) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "disk",
-		Aliases: []string{"disks"},
-		Short:   "Add, replace and remove the disks of this node while it runs",
+		Use:   "disk",
+		Short: "List disks, and add, replace and remove those of this node while it runs",
 		Long: `A disk is a directory on a file system that you have mounted. Give it the same name on each node.
 Run these commands as root on the node. They change its configuration file and its systemd unit for
-you, and need no restart. ` + "`holdfast status`" + ` lists the disks.
+you, and need no restart. Only ` + "`holdfast node disk list`" + ` works on any machine.
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast node disk add big /srv/big
@@ -39,7 +38,44 @@ Exit code: 2 without a subcommand.`,
   holdfast node disk remove small`,
 	}
 	cmd.AddCommand(host.localOnly(newDiskAdd(host), newDiskReplace(host), newDiskRemove(host))...)
+	cmd.AddCommand(newDiskList(host.o))
 	return cmd
+}
+
+// listedDisk is an element of the output of `holdfast node disk list`.
+type listedDisk struct {
+	Node string `json:"node"`
+	api.DiskStatus
+}
+
+func newDiskList(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list",
+		Short: "List the disks of all nodes",
+		Long: `List the disks of all data nodes, with their free space and their volumes. The disk "(default)" is a
+node's data directory.
+
+Exit code: 0 if the node responded, 1 otherwise.`,
+		Example: "  holdfast node disk list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			status, err := ask(cmd, o, o.statusToList)
+			if err != nil {
+				return err
+			}
+
+			disks := []listedDisk{} // JSON must have [], not null
+			for _, node := range status.Nodes {
+				if node.Role == api.RoleData && !node.Responds() {
+					o.warn([]string{"node " + node.Name + " is not responding, so its disks are not listed"})
+				}
+				for _, disk := range node.Disks {
+					disks = append(disks, listedDisk{Node: node.Name, DiskStatus: disk})
+				}
+			}
+			return o.print(disks, func() error { return printDiskTable(o, status) })
+		},
+	}
 }
 
 func newDiskAdd(host *machine) *cobra.Command {
@@ -97,9 +133,8 @@ line is wrong, 1 otherwise.`,
 func newDiskRemove(host *machine) *cobra.Command {
 	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: api.DiskRemove}}
 	cmd := &cobra.Command{
-		Use:     "remove NAME",
-		Aliases: []string{"rm"},
-		Short:   "Stop using a disk, so that it can be unmounted",
+		Use:   "remove NAME",
+		Short: "Stop using a disk, so that it can be unmounted",
 		Long: `Stop using a disk. First move its volumes away with ` + "`holdfast volume set --disk`" + `.
 If the disk has failed, the copies that could not leave it are rebuilt on their new disks.
 

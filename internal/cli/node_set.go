@@ -20,9 +20,8 @@ func newNodeSet(o *options) *cobra.Command {
 	var peers []string
 
 	cmd := &cobra.Command{
-		Use:        "set [NAME]",
-		SuggestFor: []string{"fence"},
-		Short:      "Change a node's addresses, zone or fencing device",
+		Use:   "set [NAME]",
+		Short: "Change a node's addresses, zone or fencing device",
 		Long: `Change the settings of a node. An empty value, as in --zone '', clears a setting.
 
 --peer changes the address at which the other nodes reach a node. Run it on that node's machine,

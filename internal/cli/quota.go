@@ -18,9 +18,8 @@ import (
 
 func newQuota(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "quota",
-		Aliases: []string{"quotas"},
-		Short:   "Show usage, and limit what exports, users and groups can store",
+		Use:   "quota",
+		Short: "Show usage, and limit what exports, users and groups can store",
 		Long: `A quota limits the bytes and the files of an export, or of a user or Unix group in it. At the limit,
 clients get "No space left on device" for an export, and "Disk quota exceeded" for a user or group. An
 alert is raised at 90 %. Snapshots and nested exports do not count.
@@ -39,9 +38,22 @@ type ownerFlags struct{ user, group string }
 
 func (f *ownerFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.user, "user", "",
-		"the user's numeric `ID`, or default for each user other than root that has no quota of its own")
-	cmd.Flags().StringVar(&f.group, "group", "", "the Unix group's numeric `ID`, or default")
+		"the user's `ID` or name, or default for each user other than root that has no quota of its own")
+	cmd.Flags().StringVar(&f.group, "group", "", "the Unix group's `ID` or name, or default")
 	cmd.MarkFlagsMutuallyExclusive("user", "group")
+}
+
+// resolve replaces a name with its ID, if the node knows it.
+func (f *ownerFlags) resolve(cmd *cobra.Command, o *options) {
+	for kind, subject := range map[string]*string{api.OwnerUser: &f.user, api.OwnerGroup: &f.group} {
+		if *subject == "" || *subject == "default" || isID(*subject) {
+			continue
+		}
+
+		// A name that stays is refused by edit, which says what to do.
+		id, _ := o.idOf(cmd, kind, *subject)
+		*subject = cmp.Or(id, *subject)
+	}
 }
 
 // edit lets change modify one limit in quota, or removes that limit if change is nil. The flags
@@ -82,7 +94,8 @@ func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l
 
 	id, err := strconv.ParseUint(subject, 10, 32)
 	if err != nil {
-		return usagef("--%s %q: specify a numeric ID, as `id` prints it on a client, or default", flag, subject)
+		return usagef("--%s %q: the node knows no such name; specify a numeric ID, as `id` prints it on a client, "+
+			"or default", flag, subject)
 	}
 	return editOwnerLimit(list, uint32(id), *each, change)
 }
@@ -184,6 +197,7 @@ Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`
 func (o *options) changeQuota(
 	cmd *cobra.Command, args []string, owner *ownerFlags, change func(l *config.Limit) error,
 ) error {
+	owner.resolve(cmd, o)
 	res, err := o.changeExport(cmd, args[0], cleanPath(args[1]), func(e *config.Export) error {
 		return owner.edit(cmd, &e.Quota, change)
 	})
@@ -196,9 +210,8 @@ func (o *options) changeQuota(
 func newQuotaRemove(o *options) *cobra.Command {
 	var owner ownerFlags
 	cmd := &cobra.Command{
-		Use:     "remove VOLUME PATH [--user ID | --group ID]",
-		Aliases: []string{"rm", "delete"},
-		Short:   "Remove the quota of an export, a user or a group",
+		Use:   "remove VOLUME PATH [--user ID | --group ID]",
+		Short: "Remove the quota of an export, a user or a group",
 		Long: `Remove one quota. The default then applies to that user or group. Removing the quota of the whole export
 leaves those of its users and groups in place.
 
@@ -216,9 +229,8 @@ Exit code: 0 if the quota no longer exists, 2 if the command line is wrong, 1 ot
 
 func newQuotaList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list VOLUME [PATH]",
-		Aliases: []string{"ls"},
-		Short:   "Show usage and quotas",
+		Use:   "list VOLUME [PATH]",
+		Short: "Show usage and quotas",
 		Long: `Show what each export of a volume stores. With PATH, show what each user and Unix group stores in that
 export, largest first. The figures are exact, and no files are read for them.
 
@@ -266,10 +278,17 @@ func listOwners(cmd *cobra.Command, o *options, name, path string) error {
 		return cmp.Or(cmp.Compare(b.Kind, a.Kind), cmp.Compare(b.Used.Bytes, a.Used.Bytes))
 	})
 
+	ownerOf := func(u api.OwnerUsage) ownerID { return ownerID{kind: u.Kind, id: formatID(u.ID)} }
+	var owners []ownerID
+	for _, u := range all {
+		owners = append(owners, ownerOf(u))
+	}
+	names := o.ownerNames(cmd.Context(), owners)
+
 	return printList(o, all, path+" has no files", []string{"OWNER", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL"},
 		func(u api.OwnerUsage) []any {
-			owner := fmt.Sprint(u.Kind, " ", u.ID) + omittedSuffix(u.Omitted)
-			return usageCells(owner, u.Used, u.Limit)
+			title := fmt.Sprint(u.Kind, " ", u.ID) + names.suffix(ownerOf(u)) + omittedSuffix(u.Omitted)
+			return usageCells(title, u.Used, u.Limit)
 		})
 }
 

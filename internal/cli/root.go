@@ -201,9 +201,9 @@ func execute(ctx context.Context, o *options, args []string) int {
 		_, unmatched, _ := root.Find(helpCommand.Flags().Args())
 		switch {
 		case len(unmatched) > 0 && cmd.HasSubCommands(): // holdfast help UNKNOWN
-			unknown = unknownCommand(cmd, unmatched[0])
-		case cmd == root && cmd.Flags().NArg() > 0: // holdfast UNKNOWN --help
-			unknown = unknownCommand(cmd, cmd.Flags().Arg(0))
+			unknown = unknownCommand(cmd, unmatched)
+		case onlyGroups(cmd) && cmd.Flags().NArg() > 0: // holdfast UNKNOWN --help
+			unknown = unknownCommand(cmd, cmd.Flags().Args())
 		default:
 			help(cmd, args)
 		}
@@ -295,7 +295,7 @@ Exit code: see the help of each command.`,
 		Example: `  holdfast demo                             # run a test cluster on this machine
   holdfast init --cluster office            # create a cluster
   holdfast node add                         # print the command for the next machine
-  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
+  holdfast volume add main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
   holdfast status                           # check the cluster's health`,
 		Version:       o.release,
 		SilenceUsage:  true,
@@ -317,7 +317,7 @@ Exit code: see the help of each command.`,
 	root.PersistentFlags().StringVar(&o.remoteNode, "node", "",
 		"`address` of another node to use, as host or host:port; needs --cert")
 	root.PersistentFlags().StringVar(&o.certFile, "cert", "",
-		"`file` with your certificate, from `holdfast cert create` (default: $HOLDFAST_CERT)")
+		"`file` with your certificate, from `holdfast cert add` (default: $HOLDFAST_CERT)")
 
 	root.AddGroup(
 		&cobra.Group{ID: "begin", Title: "Get started:"},
@@ -338,7 +338,7 @@ Exit code: see the help of each command.`,
 	walk(root, finish)
 	// Cobra's template does not wrap the descriptions of flags.
 	wrappedUsages := fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", wrappedUsages))
+	root.SetUsageTemplate(strings.ReplaceAll(withoutAliases(root.UsageTemplate()), ".FlagUsages", wrappedUsages))
 	return root
 }
 
@@ -360,6 +360,7 @@ func walk(c *cobra.Command, f func(*cobra.Command)) {
 // finish adds the behavior common to all commands: an exit code for every error, and a usage error
 // for a command that only groups subcommands.
 func finish(command *cobra.Command) {
+	addSynonyms(command)
 	command.Flags().SortFlags = false
 	command.Long = fill(command.Long, helpWidth)
 
@@ -371,14 +372,16 @@ func finish(command *cobra.Command) {
 				return nil
 			}
 			if cmd.HasSubCommands() && len(args) > 0 {
-				return unknownCommand(cmd, args[0])
+				return unknownCommand(cmd, args)
 			}
 			return usagef("%w: usage is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
 		}
 	}
 
 	if run := command.RunE; run != nil {
-		command.RunE = func(cmd *cobra.Command, args []string) error { return withDefaultCode(run(cmd, args)) }
+		command.RunE = func(cmd *cobra.Command, args []string) error {
+			return withDefaultCode(ifGuess(run(cmd, args), cmd, args))
+		}
 	}
 	if command.ValidArgsFunction == nil && command.ValidArgs == nil && command.HasParent() {
 		command.ValidArgsFunction = cobra.NoFileCompletions
@@ -388,14 +391,20 @@ func finish(command *cobra.Command) {
 	}
 }
 
+// groupsCommands is the annotation of a command that does nothing but have subcommands.
+const groupsCommands = "groups-commands"
+
+func onlyGroups(command *cobra.Command) bool { return command.Annotations[groupsCommands] != "" }
+
 // requireSubcommand makes a missing or unknown subcommand a usage error. Without this, a mistyped
 // subcommand prints the help and exits with 0.
 func requireSubcommand(parent *cobra.Command) {
+	parent.Annotations = map[string]string{groupsCommands: "true"}
 	parent.Args = cobra.ArbitraryArgs
 	parent.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) > 0:
-			return unknownCommand(cmd, args[0])
+			return unknownCommand(cmd, args)
 		case cmd.HasParent():
 			return usagef("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath())
 		}
@@ -405,34 +414,10 @@ func requireSubcommand(parent *cobra.Command) {
 	// The flags of a mistyped subcommand are unknown to its parent, but the name is the mistake.
 	parent.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if cmd == parent && cmd.Flags().NArg() > 0 {
-			return unknownCommand(cmd, cmd.Flags().Arg(0))
+			return unknownCommand(cmd, cmd.Flags().Args())
 		}
 		return err
 	})
-}
-
-// unknownCommand returns the error for a subcommand that parent lacks. It suggests a similar name,
-// or the commands of that name elsewhere.
-func unknownCommand(parent *cobra.Command, name string) error {
-	var meant []string
-	root := parent.Root()
-	walk(root, func(c *cobra.Command) {
-		// The user may have left out the command's parent, or put one before a top-level command.
-		plausible := parent == root || c.Parent() == root
-		if c.Name() == name && plausible {
-			meant = append(meant, c.CommandPath())
-		}
-	})
-
-	parent.SuggestionsMinimumDistance = 2 // cobra's own default
-	if near := parent.SuggestionsFor(name); len(meant) == 0 && len(near) > 0 {
-		meant = []string{parent.CommandPath() + " " + near[0]}
-	}
-
-	if len(meant) == 0 {
-		return usagef("unknown command %q: see `%s --help`", name, parent.CommandPath())
-	}
-	return usagef("unknown command %q: did you mean `%s`?", name, strings.Join(meant, "` or `"))
 }
 
 // dataDir returns the local node's data directory from the command line, the environment or the

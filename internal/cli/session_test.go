@@ -935,7 +935,7 @@ func TestProgress(t *testing.T) {
 	opts := &options{in: strings.NewReader(""), out: &out, errOut: &errOut, pollInterval: time.Millisecond}
 	code := execute(t.Context(), opts, []string{"volume", "create", "main", "--address", "10.0.0.50/24", "--data", dir})
 	if code != ExitOK {
-		t.Fatalf("volume create: got exit code %d, want 0: %s", code, errOut.String())
+		t.Fatalf("volume add: got exit code %d, want 0: %s", code, errOut.String())
 	}
 
 	mentions(t, errOut.String(), "waiting until volume main is served: no node is serving it yet\n")

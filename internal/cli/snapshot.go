@@ -18,9 +18,8 @@ import (
 
 func newSnapshot(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "snapshot",
-		Aliases: []string{"snapshots"},
-		Short:   "Manage snapshots: earlier states of an export",
+		Use:   "snapshot",
+		Short: "Manage snapshots: earlier states of an export",
 		Long: `A snapshot is a read-only state of an export. Taking one copies nothing. It needs space only as files are
 changed or deleted afterward. Users find it as .snapshot/NAME in every directory of the export.
 
@@ -29,12 +28,12 @@ Where PATH is optional, omitting it selects all exports of the volume. For snaps
 ` + "`holdfast export file --help`" + `.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast snapshot create main /home before-upgrade
+		Example: `  holdfast snapshot add main /home before-upgrade
   holdfast snapshot list main
   holdfast snapshot rollback main /home before-upgrade`,
 	}
-	cmd.AddCommand(newSnapshotCreate(o), newSnapshotList(o), newSnapshotDiff(o), newSnapshotClone(o),
-		newSnapshotRollback(o), newSnapshotLock(o), newSnapshotDelete(o))
+	cmd.AddCommand(newSnapshotAdd(o), newSnapshotList(o), newSnapshotDiff(o), newSnapshotClone(o),
+		newSnapshotRollback(o), newSnapshotLock(o), newSnapshotRemove(o))
 	return cmd
 }
 
@@ -172,18 +171,18 @@ func (o *options) parseLockTime(cmd *cobra.Command, flag, text string) (time.Tim
 	return until, err
 }
 
-func newSnapshotCreate(o *options) *cobra.Command {
+func newSnapshotAdd(o *options) *cobra.Command {
 	var until string
 	cmd := &cobra.Command{
-		Use:   "create VOLUME [PATH] [NAME]",
+		Use:   "add VOLUME [PATH] [NAME]",
 		Short: "Take a snapshot",
 		Long: `Take a snapshot of an export, or of all exports of a volume at one instant. It has what the server has
 acknowledged, but not what clients still have in their caches. The default name contains the time in UTC.
 
 Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast snapshot create main
-  holdfast snapshot create main /home before-upgrade
-  holdfast snapshot create main /accounts year-end --lock-until 365d`,
+		Example: `  holdfast snapshot add main
+  holdfast snapshot add main /home before-upgrade
+  holdfast snapshot add main /accounts year-end --lock-until 365d`,
 		Args:              cobra.RangeArgs(1, 3),
 		ValidArgsFunction: o.completeSnapshot(0 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -227,9 +226,8 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 
 func newSnapshotList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list VOLUME [PATH]",
-		Aliases: []string{"ls"},
-		Short:   "List the snapshots and the space that they hold",
+		Use:   "list VOLUME [PATH]",
+		Short: "List the snapshots and the space that they hold",
 		Long: `List the snapshots, oldest first. SIZE is what the export stored at the time. HOLDS is the space that
 deleting the snapshot alone would free, and WITH OLDER the space that deleting it and all older ones would
 free. Data that a clone shares is included, but stays in use.
@@ -254,7 +252,7 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 				return err
 			}
 
-			const none = "there are no snapshots: see `holdfast snapshot create --help`"
+			const none = "there are no snapshots: see `holdfast snapshot add --help`"
 			columns := []string{"PATH", "NAME", "TAKEN", "SIZE", "HOLDS", "WITH OLDER", "MANAGED BY", "LOCKED UNTIL"}
 			return printList(o, all, none, columns, snapshotRow)
 		},
@@ -282,21 +280,20 @@ func withOlder(all []api.Snapshot, name string) (names []string) {
 	return names
 }
 
-func newSnapshotDelete(o *options) *cobra.Command {
+func newSnapshotRemove(o *options) *cobra.Command {
 	var yes string
 	var older bool
 
 	cmd := &cobra.Command{
-		Use:     "delete VOLUME [PATH] NAME",
-		Aliases: []string{"rm", "remove"},
-		Short:   "Delete a snapshot",
+		Use:   "remove VOLUME [PATH] NAME",
+		Short: "Delete a snapshot",
 		Long: `Delete a snapshot. This cannot be undone. It works on a full disk, and the space is reclaimed in the
 background. If a backup or a mirror manages the snapshot, its next run may have to copy everything. To
 confirm, retype the name on a terminal, or add --yes=NAME.
 
 Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise, as when it is locked.`,
-		Example: `  holdfast snapshot delete main /home before-upgrade
-  holdfast snapshot delete main /home daily.2030-01-31_0000 --older --yes=daily.2030-01-31_0000`,
+		Example: `  holdfast snapshot remove main /home before-upgrade
+  holdfast snapshot remove main /home daily.2030-01-31_0000 --older --yes=daily.2030-01-31_0000`,
 		Args:              cobra.RangeArgs(2, 3),
 		ValidArgsFunction: o.completeSnapshot(1 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -600,6 +600,12 @@ func printDisks(o *options, status api.Status) error {
 		return nil
 	}
 
+	fmt.Fprintln(o.out)
+	return printDiskTable(o, status)
+}
+
+// printDiskTable lists the disks of all nodes, and the moves between them.
+func printDiskTable(o *options, status api.Status) error {
 	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "ENCRYPTED", "DIRECTORY", "VOLUMES")
 	addRow := func(node string, disk api.DiskStatus, volumes []string) {
 		state := diskStateCell(&disk)
@@ -641,7 +647,6 @@ func printDisks(o *options, status api.Status) error {
 		}
 	}
 
-	fmt.Fprintln(o.out)
 	if err := t.print(o.out, o.painter()); err != nil {
 		return err
 	}

@@ -34,9 +34,8 @@ func (f *tokenFlags) registerLifetime(cmd *cobra.Command) {
 
 func newToken(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "token",
-		Aliases: []string{"tokens"},
-		Short:   "List and withdraw the tokens that let machines join",
+		Use:   "token",
+		Short: "List and withdraw the tokens that let machines join",
 		Long: `A token lets one machine join the cluster, once, within a limited time. It also identifies the
 cluster, so that the machine cannot join the wrong one. A token is all it takes to add a node, so
 treat it like a password. ` + "`holdfast node add`" + ` creates one.
@@ -82,9 +81,8 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 
 func newTokenList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the unused tokens",
+		Use:   "list",
+		Short: "List the unused tokens",
 		Long: `List the unused tokens. Their secret values are not shown, because the cluster stores only hashes.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
@@ -106,9 +104,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 
 func newTokenRemove(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "remove ID",
-		Aliases: []string{"rm"},
-		Short:   "Withdraw a token",
+		Use:   "remove ID",
+		Short: "Withdraw a token",
 		Long: `Withdraw an unused token.
 
 Exit code: 0 if the token can no longer be used, 1 otherwise.`,

@@ -85,6 +85,7 @@ the node did not respond or the volume or node is unknown.`,
 				return err
 			}
 
+			o.nameUsers(cmd.Context(), &top)
 			if !o.json() && isTerminal(o.out) {
 				return o.watchTop(cmd.Context(), top, request, lists)
 			}
@@ -170,6 +171,7 @@ func (o *options) watchTop(ctx context.Context, top api.Top, request api.TopOpti
 		}
 		limited, cancel := context.WithTimeout(ctx, 2*topInterval)
 		top, err = conn.Top(limited, request)
+		o.nameUsers(limited, &top)
 		cancel()
 		if ctx.Err() != nil {
 			return nil

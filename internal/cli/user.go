@@ -87,9 +87,8 @@ func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
 
 func newUser(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "user",
-		Aliases: []string{"users"},
-		Short:   "Manage the people and programs that may use the web page and its API",
+		Use:   "user",
+		Short: "Manage the people and programs that may use the web page and its API",
 		Long: `A person logs in to the web page with a password. A program sends an API token to the same port. A
 viewer can look. A restorer can also browse and restore files, and an administrator can make changes.
 An owner can do both, and also manage users, create certificates and add nodes.
@@ -256,9 +255,8 @@ func (o *options) readHidden(ctx context.Context, f *os.File, question string) (
 
 func newUserList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the users",
+		Use:   "list",
+		Short: "List the users",
 		Long: `List the users. The cluster stores only hashes of their passwords and tokens.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
@@ -297,9 +295,8 @@ func userRow(user api.User) []any {
 
 func newUserRemove(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "remove NAME",
-		Aliases: []string{"rm"},
-		Short:   "Remove a user",
+		Use:   "remove NAME",
+		Short: "Remove a user",
 		Long: `Remove a user. Its sessions end, and its token stops working.
 
 Exit code: 0 if the user was removed, 1 otherwise.`,

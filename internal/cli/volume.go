@@ -19,31 +19,30 @@ import (
 //nolint:lll // an example is one line, so that it can be copied
 func newVolume(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "volume",
-		Aliases: []string{"volumes", "vol"},
-		Short:   "Create, adopt, change, check and delete volumes",
+		Use:   "volume",
+		Short: "Create, adopt, change, check and delete volumes",
 		Long: `A volume is a file system with its own address, which clients mount. Several nodes hold a copy of it.
 One of them serves it and has the address.
 
 Exit code: 2 without a subcommand.`,
-		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
+		Example: `  holdfast volume add main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
   holdfast volume list
   holdfast volume show main`,
 	}
-	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeReplicate(o),
-		newVolumeDelete(o))
+	cmd.AddCommand(newVolumeAdd(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeReplicate(o),
+		newVolumeRemove(o))
 	cmd.AddCommand(newCheck(o), newKeys(o), newLocks(o))
 	return cmd
 }
 
 //nolint:lll // an example is one line, so that it can be copied
-func newVolumeCreate(o *options) *cobra.Command {
+func newVolumeAdd(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir settingFlags[config.Export]
 	var noWait, force bool
 
 	cmd := &cobra.Command{
-		Use:   "create NAME (--address IP/LENGTH | --listen IP:PORT)",
+		Use:   "add NAME (--address IP/LENGTH | --listen IP:PORT)",
 		Short: "Create a volume",
 		Long: `Create an empty volume, and wait until another node gets a response from its address or, with only
 one node, until that node serves it.
@@ -55,11 +54,11 @@ The command is refused if no node could serve the volume because the port is in 
 the address's network, or another machine has the address.
 
 Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
-  holdfast volume create shared --address 10.0.0.53/24 --address 10.1.0.53/24 --address fd00::53/64
-  holdfast volume create scratch --address 10.0.0.51/24 --device eth1 --copies 1 --size 2TiB
-  holdfast volume create files --address 10.0.0.54/24 --group disk
-  holdfast volume create db --address 10.0.0.52/24 --nodes a,b --prefer a --failback auto`,
+		Example: `  holdfast volume add main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'
+  holdfast volume add shared --address 10.0.0.53/24 --address 10.1.0.53/24 --address fd00::53/64
+  holdfast volume add scratch --address 10.0.0.51/24 --device eth1 --copies 1 --size 2TiB
+  holdfast volume add files --address 10.0.0.54/24 --group disk
+  holdfast volume add db --address 10.0.0.52/24 --nodes a,b --prefer a --failback auto`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			spec := config.NewVolume(args[0])
@@ -128,9 +127,8 @@ func printCreated(o *options, spec *config.VolumeSpec, suggestedExport string) {
 
 func newVolumeList(o *options) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Aliases: []string{"ls"},
-		Short:   "List the volumes",
+		Use:   "list",
+		Short: "List the volumes",
 		Long: `List the volumes and their settings.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
@@ -143,7 +141,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 
 			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "STORED ON", "SIZE", "EXPORTS"}
-			const none = "there are no volumes yet: create one with `holdfast volume create`"
+			const none = "there are no volumes yet: create one with `holdfast volume add`"
 			return printList(o, all, none, columns, volumeRow)
 		},
 	}
@@ -226,7 +224,7 @@ func pick(names, args []string) (string, error) {
 	}
 	switch len(names) {
 	case 0:
-		return "", usagef("there are no volumes yet: create one with `holdfast volume create`")
+		return "", usagef("there are no volumes yet: create one with `holdfast volume add`")
 	case 1:
 		return names[0], nil
 	}

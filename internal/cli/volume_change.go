@@ -86,9 +86,8 @@ func newVolumeSet(o *options) *cobra.Command {
 	var force, noWait bool
 
 	cmd := &cobra.Command{
-		Use:        "set NAME FLAGS...",
-		SuggestFor: []string{"resize"},
-		Short:      "Change the settings of a volume",
+		Use:   "set NAME FLAGS...",
+		Short: "Change the settings of a volume",
 		Long: `Change only the settings given as flags, and print the changes and any harm that they can do. An
 empty value, as in --prefer '', clears a name or a list. The
 cluster file has a few more; see ` + "`holdfast config`" + `.
@@ -145,17 +144,16 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 	return cmd
 }
 
-func newVolumeDelete(o *options) *cobra.Command {
+func newVolumeRemove(o *options) *cobra.Command {
 	var yes string
 	cmd := &cobra.Command{
-		Use:     "delete NAME",
-		Aliases: []string{"rm", "remove"},
-		Short:   "Delete a volume and its data",
+		Use:   "remove NAME",
+		Short: "Delete a volume and its data",
 		Long: `Delete a volume and all its data on all nodes. This cannot be undone. To confirm, retype the name on
 a terminal, or add --yes=NAME.
 
 Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast volume delete scratch\n  holdfast volume delete scratch --yes=scratch",
+		Example:           "  holdfast volume remove scratch\n  holdfast volume remove scratch --yes=scratch",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -63,6 +63,7 @@ var (
 // cluster version, and must be absent from the JSON until it is used.
 func TestSurface(t *testing.T) {
 	now := surface(t)
+	commands := cli.Command("")
 	frozen := map[string]bool{}
 	write := func(t *testing.T, file string) {
 		sorted := slices.Sorted(maps.Keys(now))
@@ -74,7 +75,7 @@ func TestSurface(t *testing.T) {
 		text, err := os.ReadFile(file)
 		check(t, err)
 		for line := range strings.Lines(string(text)) {
-			line = moved.Replace(strings.TrimSpace(line))
+			line = withPresentNames(commands, moved.Replace(strings.TrimSpace(line)))
 			frozen[line] = true
 			if !now.holds(line) {
 				t.Errorf("changed or removed: %s", line)
@@ -95,6 +96,20 @@ func TestSurface(t *testing.T) {
 			t.Errorf("needs omitzero, because earlier releases refuse the key: %s", line)
 		}
 	}
+}
+
+// withPresentNames rewrites a line about a command whose former name still works as an alias.
+func withPresentNames(root *cobra.Command, line string) string {
+	words := strings.Fields(line)
+	if len(words) < 2 || (words[0] != "command" && words[0] != "flag") {
+		return line
+	}
+
+	command, rest, err := root.Find(words[2:])
+	if err != nil {
+		return line
+	}
+	return strings.Join(slices.Concat([]string{words[0], command.CommandPath()}, rest), " ")
 }
 
 // lines is a set of statements about the program.

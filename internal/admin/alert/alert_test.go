@@ -489,7 +489,7 @@ var examples = []struct {
 		"size-limit",
 		usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 11 << 30}),
 		nil,
-		"Free 11 GiB or more with `holdfast snapshot delete main '/my home' old --older`, which deletes 3 snapshots",
+		"Free 11 GiB or more with `holdfast snapshot remove main '/my home' old --older`, which deletes 3 snapshots",
 	},
 	{"size-limit", usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 9 << 30}), nil, "GiB. Remove files"},
 	{"volume-full", func(s *api.Status) {
@@ -562,7 +562,7 @@ var examples = []struct {
 			s.Volumes[0].Datasets = &api.DatasetSummary{
 				Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1 << 30},
 			}
-		}, nil, "`holdfast snapshot delete main /home old`"},
+		}, nil, "`holdfast snapshot remove main /home old`"},
 	{"nearly-full",
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}

@@ -61,7 +61,7 @@ var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.Dataset
 	for i := range summary.OwnerQuotas {
 		quota := &summary.OwnerQuotas[i]
 		if quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
-			subject := fmt.Sprintf("%s %d in %s", quota.Kind, quota.ID, quota.Path)
+			subject := quota.Owner() + " in " + quota.Path
 			alert := quotaAlert(volume, quota, subject, fmt.Sprint("--", quota.Kind), fmt.Sprint(quota.ID))
 
 			// A summary has no room for more quotas, so the last alert says where to find the rest.

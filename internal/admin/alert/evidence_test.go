@@ -133,7 +133,7 @@ func adviceCases() map[string]adviceCase {
 			situation{func(s *api.Status) { s.Revoked = false }},
 		},
 		"a snapshot that frees enough": {
-			"snapshot delete",
+			"snapshot remove",
 			situation{usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 11 << 30})},
 			situation{usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 1 << 30})},
 		},

@@ -132,7 +132,7 @@ func contentsText(volume *api.VolumeStatus) string {
 	for _, user := range volume.Datasets.LargestUsers {
 		if len(users) < maxNamedHolders && user.Used.Bytes > 0 {
 			users = append(users,
-				fmt.Sprintf("user %d (%s in %s)", user.ID, humanize.IBytes(user.Used.Bytes), api.Printable(user.Path)))
+				fmt.Sprintf("%s (%s in %s)", user.Owner(), humanize.IBytes(user.Used.Bytes), api.Printable(user.Path)))
 		}
 	}
 	if len(users) > 0 {

@@ -14,7 +14,7 @@ import (
 var (
 	quotedCommand      = regexp.MustCompile("`(holdfast|modprobe) [^`]*`")
 	upperCaseWord      = regexp.MustCompile(`\b[A-Z]{2,}\b`)
-	destructiveCommand = regexp.MustCompile(`recover|node replace|confirm-off|--delete-data|snapshot delete|--repair`)
+	destructiveCommand = regexp.MustCompile(`recover|node replace|confirm-off|--delete-data|snapshot remove|--repair`)
 )
 
 // knownSituations returns the situations of the other tests, including their near misses.
@@ -168,7 +168,7 @@ func TestSteps(t *testing.T) {
 			"size-limit",
 			[]api.Step{{
 				Action:  api.ActionRun,
-				Command: []string{"holdfast", "snapshot", "delete", "main", awkwardPath, "old"},
+				Command: []string{"holdfast", "snapshot", "remove", "main", awkwardPath, "old"},
 				If:      api.IfWanted,
 			}},
 		},

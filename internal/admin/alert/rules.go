@@ -656,7 +656,7 @@ var rules = []Rule{
 		Remedy: func(name string, _ *api.Fault) remedy {
 			return join(
 				run("Renew it with ", holdfast("volume", "keys", "set", name)),
-				run(" or, for a client, ", holdfast("cert", "create", "NAME", "--nfs").fillIn("NAME")),
+				run(" or, for a client, ", holdfast("cert", "add", "NAME", "--nfs").fillIn("NAME")),
 			).when(api.IfWanted)
 		},
 		Detail:  "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
@@ -665,7 +665,7 @@ var rules = []Rule{
 			"has expired or expires within 30 days or a quarter of its lifetime. " +
 			"Open connections continue, but clients cannot reconnect after a failover",
 		Action: "renew the volume's certificate (`holdfast volume keys set VOLUME`) or the client's " +
-			"(`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, " +
+			"(`holdfast cert add NAME --nfs`). The alert for a client ends when the client reconnects, " +
 			"as after `holdfast move`",
 	},
 	{

@@ -425,7 +425,7 @@ func withReclaim(alert finding, lacking uint64, volumes ...*api.VolumeStatus) fi
 		}
 
 		noun := "snapshot"
-		deletion := holdfast("snapshot", "delete", volume.Name, reclaim.Path, reclaim.Name)
+		deletion := holdfast("snapshot", "remove", volume.Name, reclaim.Path, reclaim.Name)
 		var extent string
 		if reclaim.Older > 0 {
 			noun = "snapshots"

@@ -133,7 +133,7 @@ func (s *view) healthySummary() string {
 		return "all failover groups are running as configured. Nothing to do."
 	}
 	if len(s.Volumes) == 0 {
-		return "there are no volumes yet. Create one with `holdfast volume create NAME --address IP/LENGTH`."
+		return "there are no volumes yet. Create one with `holdfast volume add NAME --address IP/LENGTH`."
 	}
 
 	if single := s.singleCopyVolumes(); len(single) > 0 {

@@ -159,7 +159,7 @@ func describeItem(state *cluster.State, code string, volumes []string) (text, re
 		remedy = fmt.Sprintf("Schedule them with `holdfast export set %s PATH --snapshots hourly=24,daily=7`.", first)
 	case code == api.ChecklistBackup:
 		text = "No backup job or mirror copies " + subject + " out of the cluster."
-		remedy = fmt.Sprintf("Add a job with `holdfast backup set %s nightly --repository LOCATION`.", first)
+		remedy = fmt.Sprintf("Add a job with `holdfast backup add %s nightly --repository LOCATION`.", first)
 	case code == api.ChecklistDrill:
 		text = "The cluster has no record of a passed failover drill."
 		remedy = fmt.Sprintf("Run `holdfast drill %s --back`, which makes clients wait briefly.", first)

@@ -782,7 +782,7 @@ func (js *Jobs) findBackup(ctx context.Context, name string) (*backupJob, error)
 			return js.backups[names[0]], nil
 		case name == "" && len(names) == 0:
 			return nil, api.Errorf(http.StatusNotFound,
-				"volume %s has no backup job: add one with `holdfast backup set`", js.Spec().Name)
+				"volume %s has no backup job: add one with `holdfast backup add`", js.Spec().Name)
 		case name == "":
 			return nil, api.Errorf(http.StatusBadRequest, "specify one of the backup jobs %s", api.List(names))
 		case js.backups[name] == nil:

@@ -79,7 +79,7 @@ func (c *Cluster) FormNodes(ctx context.Context, note func(format string, args .
 	})
 }
 
-// VolumeFlags returns the flags of `holdfast volume create` for a volume like that of Form.
+// VolumeFlags returns the flags of `holdfast volume add` for a volume like that of Form.
 func (c *Cluster) VolumeFlags() []string {
 	return []string{
 		"--listen", c.Addr, "--copies", strconv.Itoa(c.volume().Copies), "--export", Export, "--mode", "1777",

@@ -142,7 +142,7 @@ func (c *Cluster) addExports(ctx context.Context) error {
 		{"export", "add", Volume, "/home", clients, shared, "--quota=100MiB", "--audit=changes"},
 		{"export", "add", Volume, "/projects", clients, shared, "--quota=50MiB", "--audit=changes"},
 		{"quota", "set", Volume, "/home", "--user=default", "--size=10MiB"},
-		{"volume", "create", SecondVolume, "--listen", c.secondAddr(), copies, "--export=/media", clients, shared},
+		{"volume", "add", SecondVolume, "--listen", c.secondAddr(), copies, "--export=/media", clients, shared},
 		{"export", "add", SecondVolume, "/projects", clients},
 	})
 }
@@ -154,8 +154,8 @@ func (c *Cluster) makeHistory(ctx context.Context) error {
 		}
 
 		err := c.administer(ctx, [][]string{
-			{"snapshot", "create", Volume, "/home", stage.snapshot},
-			{"snapshot", "create", Volume, "/projects", stage.snapshot},
+			{"snapshot", "add", Volume, "/home", stage.snapshot},
+			{"snapshot", "add", Volume, "/projects", stage.snapshot},
 		})
 		if err != nil {
 			return err
@@ -197,7 +197,7 @@ func (c *Cluster) protect(ctx context.Context) error {
 		{"backup", "set", Volume, "nightly", "--repository", repository, "--export=/home,/projects", "--at=02:30"},
 		{"backup", "run", Volume},
 
-		{"cert", "create", "projects", "--mirror", "--out", filepath.Join(secrets, "projects.pem")},
+		{"cert", "add", "projects", "--mirror", "--out", filepath.Join(secrets, "projects.pem")},
 		mirror(SecondVolume, Volume),
 		{"mirror", "demote", SecondVolume, "/projects"},
 		mirror(Volume, SecondVolume),

@@ -411,7 +411,7 @@ func removalCommands(file *config.Spec) []string {
 	}
 
 	for _, group := range file.Groups {
-		commands = append(commands, "holdfast group delete "+group.Name)
+		commands = append(commands, "holdfast group remove "+group.Name)
 	}
 	return commands
 }

@@ -131,7 +131,7 @@ func (s *credentials) judgeOf(peer Peer) (*credentials, error) {
 		}
 		return nil, fmt.Errorf("%w: run `holdfast node readmit %s` on another node", why, s.self.Name)
 	case peer.Generation > s.self.Generation:
-		return nil, fmt.Errorf("%w: get a new one with `holdfast cert create` on a node", ErrNewKeys)
+		return nil, fmt.Errorf("%w: get a new one with `holdfast cert add` on a node", ErrNewKeys)
 	case peer.Generation < s.self.Generation && peer.Kind == KindNode:
 		return nil, fmt.Errorf("%w: it claims to be node %d", ErrOldKeys, peer.Node)
 	default:

@@ -190,7 +190,7 @@ func ParseBundle(text []byte) (*Credentials, error) {
 
 	if certPEM == nil || caPEM == nil || key == nil {
 		return nil, errors.New("the file must contain a certificate, its private key, and the cluster's certificate " +
-			"authority in PEM format, as `holdfast cert create` prints them")
+			"authority in PEM format, as `holdfast cert add` prints them")
 	}
 	return NewCredentials(certPEM, key, caPEM)
 }

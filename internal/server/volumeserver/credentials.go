@@ -32,7 +32,7 @@ const (
 	remedyNoKeytab = "the volume no longer has a keytab. " +
 		"Set one at once, or mount the volume again on each without Kerberos"
 	remedyCertificate = "their TLS certificates are no longer accepted. " +
-		"Give each a new one (`holdfast cert create NAME --nfs`), and run `systemctl restart tlshd` there"
+		"Give each a new one (`holdfast cert add NAME --nfs`), and run `systemctl restart tlshd` there"
 	remedyTrust = "the volume's TLS certificate has another issuer now, and they cannot reconnect unless " +
 		"they trust it. Check x509.truststore in /etc/tlshd.conf on each, before the next failover"
 )

@@ -55,7 +55,7 @@ func checkNotDeletedClaim(v *volume.Volume, name, path string) error {
 		return err
 	}
 	return cause.Errorf(cause.Conflict, "%s is a deleted claim, whose files go with its last snapshot. "+
-		"To keep them, first run `holdfast snapshot delete %s %[1]s %[3]s`", path, name, api.DeletedClaimMark)
+		"To keep them, first run `holdfast snapshot remove %s %[1]s %[3]s`", path, name, api.DeletedClaimMark)
 }
 
 // awaitExport waits until a change to an export, which was made at query.Revision of the

@@ -156,7 +156,7 @@ func (t *transportSecurity) closeUntrusted() {
 			client := conn.RemoteAddr().Addr()
 			t.access.credentials.withdraw(client, remedyCertificate)
 			t.access.credentials.noteRefusal(client, "its TLS certificate is no longer accepted: "+
-				"give it a new one (`holdfast cert create NAME --nfs`)", true /* routine */)
+				"give it a new one (`holdfast cert add NAME --nfs`)", true /* routine */)
 			conn.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
 		}
 	}
@@ -281,7 +281,7 @@ func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
 			t.inForce.Load().StandingOf(client) == cluster.StandingRecorded
 		if own && !recorded {
 			return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
-				"issue one with `holdfast cert create --nfs`", cert.Subject)
+				"issue one with `holdfast cert add --nfs`", cert.Subject)
 		}
 	}
 	return nil

@@ -127,13 +127,13 @@ func TestRotateCommands(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f := clitest.NewFleet(t, "abw").InitAndJoin()
 		f.Await("a", "", "status")
-		expect(f, "a", cli.ExitOK, "", "cert create alice")
+		expect(f, "a", cli.ExitOK, "", "cert add alice")
 		expect(f, "w", cli.ExitFailed, "data node", "cert rotate")
 		expect(f, "a", cli.ExitFailed, "have not been replaced", "cert rotate --finish")
 		expect(f, "a", cli.ExitOK, "alice", "cert rotate --dry-run")
 
 		f.MustStop(f.Machines["b"])
-		expect(f, "a", cli.ExitOK, "holdfast cert create alice", "cert rotate --without b")
+		expect(f, "a", cli.ExitOK, "holdfast cert add alice", "cert rotate --without b")
 		expect(f, "a", cli.ExitAttention, "finished first", "cert rotate")
 		expect(f, "a", cli.ExitUsage, "alice", "cert rotate --finish")
 		expect(f, "a", cli.ExitOK, "is accepted", "cert rotate --finish --yes")

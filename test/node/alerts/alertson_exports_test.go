@@ -111,7 +111,7 @@ func TestAlertsOnLackOfSpace(t *testing.T) {
 		_, err := n.API().CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "old"})
 		c.Must(err)
 		c.Must(client.Remove(c.Context(), client.Root(), "f"))
-		c.ExpectAlert(n, "size-limit", "holdfast snapshot delete v /data old")
+		c.ExpectAlert(n, "size-limit", "holdfast snapshot remove v /data old")
 
 		n.Disk.Resize(120 << 20) // less than twice the reserve
 		c.ExpectAlert(n, "nearly-full")

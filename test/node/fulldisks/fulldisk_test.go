@@ -553,7 +553,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 }
 
 // deletionOnSecond matches the advice to delete a snapshot of volume w.
-var deletionOnSecond = regexp.MustCompile(`holdfast snapshot delete w /data (s\d+)`)
+var deletionOnSecond = regexp.MustCompile(`holdfast snapshot remove w /data (s\d+)`)
 
 // describeSpace says what an administrator would see of volume v's space.
 func describeSpace(c *nodetest.Cluster) string {

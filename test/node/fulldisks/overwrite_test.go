@@ -80,7 +80,7 @@ func TestOverwriteWaits(t *testing.T) {
 					alert.Code, alert.Severity, api.SeverityDown)
 			}
 
-			c.ExpectAlert(c.Nodes[0], "volume-full", "holdfast snapshot delete v /data s")
+			c.ExpectAlert(c.Nodes[0], "volume-full", "holdfast snapshot remove v /data s")
 
 			applied := func() uint64 {
 				_, volume, err := c.View(c.Nodes[0])

@@ -132,7 +132,7 @@ func TestQuotasAndSchedules(t *testing.T) {
 		if err := client.Remove(ctx, client.Root(), "large"); err != nil {
 			t.Fatal(err)
 		}
-		hasAlert("size-limit", "holdfast snapshot delete v /data weekly.")
+		hasAlert("size-limit", "holdfast snapshot remove v /data weekly.")
 		if held := c.MetricValue(c.Nodes[0], `holdfast_volume_snapshot_bytes{volume="v"}`); held < 3800<<10 {
 			t.Errorf("the metrics say that snapshots hold %v bytes, want at least 3800 KiB", held)
 		}
