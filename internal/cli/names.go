@@ -74,7 +74,10 @@ var guesses = []guess{
 		meant: []string{"export set VOLUME PATH --snapshots hourly=24,daily=7"},
 	},
 	{tried: []string{"snapshot show", "snapshot browse", "backup browse"}, meant: []string{"export file list"}},
-	{tried: []string{"volume snapshot", "export snapshot", "snapshot take"}, meant: []string{"snapshot add"}},
+	{tried: []string{"volume snapshot", "export snapshot"}, meant: []string{"snapshot list", "snapshot add"}},
+	{tried: []string{"snapshot take"}, meant: []string{"snapshot add"}},
+	{tried: []string{"snapshot mount"}, meant: []string{"snapshot clone", "export file list"}},
+	{tried: []string{"snapshot destroy"}, meant: []string{"snapshot remove"}},
 
 	{
 		tried: []string{"upgrade", "update", "node upgrade", "node update"},
@@ -84,6 +87,8 @@ var guesses = []guess{
 	{tried: []string{"restart", "reboot", "node restart", "node reboot"}, meant: []string{"node roll", "standby"}},
 	{tried: []string{"drain", "node drain", "node stop"}, meant: []string{"standby"}},
 	{tried: []string{"resume", "node resume", "node start"}, meant: []string{"unstandby"}},
+	{tried: []string{"start"}, meant: []string{"serve", "unstandby", "group start"}},
+	{tried: []string{"stop"}, meant: []string{"standby", "group stop"}},
 	{tried: []string{"failover", "migrate", "volume failover", "volume migrate"}, meant: []string{"move"}},
 	{tried: []string{"node show", "node status"}, meant: []string{"explain NODE", "node list"}},
 	{tried: []string{"node fence"}, meant: []string{"node set"}},
@@ -101,6 +106,7 @@ var guesses = []guess{
 	{tried: []string{"stats", "iostat", "load", "metrics"}, meant: []string{"top"}},
 	{tried: []string{"ui", "gui", "console", "dashboard", "login"}, meant: []string{"web"}},
 	{tried: []string{"mount", "export show", "export mount", "volume mount"}, meant: []string{"volume show"}},
+	{tried: []string{"volume status"}, meant: []string{"volume show"}},
 	{tried: []string{"mounts", "clients list", "clients show"}, meant: []string{"clients"}},
 	{tried: []string{"events list", "events show"}, meant: []string{"events"}},
 	{tried: []string{"audit list", "audit show"}, meant: []string{"audit"}},
@@ -112,11 +118,12 @@ var guesses = []guess{
 	{tried: []string{"scrub", "fsck", "volume scrub", "volume verify"}, meant: []string{"volume check"}},
 	{tried: []string{"volume update"}, meant: []string{"volume set"}},
 	{tried: []string{"export update", "export allow"}, meant: []string{"export set"}},
-	{tried: []string{"unexport"}, meant: []string{"export remove"}},
+	{tried: []string{"volume destroy"}, meant: []string{"volume remove"}},
+	{tried: []string{"unexport", "export unexport", "export destroy"}, meant: []string{"export remove"}},
 	{tried: []string{"quota show"}, meant: []string{"quota list"}},
 	{tried: []string{"group show", "group status"}, meant: []string{"explain GROUP", "group list"}},
 
-	{tried: []string{"backup show", "backup status", "backup jobs"}, meant: []string{"backup list"}},
+	{tried: []string{"backup show", "backup status", "backup job", "backup jobs"}, meant: []string{"backup list"}},
 	{tried: []string{"backup now", "backup start"}, meant: []string{"backup run"}},
 	{tried: []string{"backup check"}, meant: []string{"backup verify"}},
 	{tried: []string{"backup schedule", "backup update", "backup prune"}, meant: []string{"backup set"}},
@@ -195,8 +202,14 @@ func elsewhere(parent *cobra.Command, words []string) (meant []string) {
 	walk(root, func(c *cobra.Command) {
 		plausible := parent == root || c.Parent() == root
 		named := c.Name() == words[0] || c.HasAlias(words[0])
-		if plausible && named && !c.Hidden {
-			deepest, _, _ := c.Find(words[1:]) // it is c if the other words are arguments
+		if !plausible || !named || c.Hidden {
+			return
+		}
+
+		deepest, rest, _ := c.Find(words[1:]) // it is c if the other words are arguments
+		if len(rest) > 0 && guessed(deepest, rest[0]) != nil {
+			meant = append(meant, guessed(deepest, rest[0])...)
+		} else {
 			meant = append(meant, deepest.CommandPath())
 		}
 	})

@@ -104,6 +104,8 @@ func TestGuesses(t *testing.T) {
 		"secrets ls":                     "mean `holdfast config secret list`?",
 		"disk add big /srv/big":          "mean `holdfast node disk add`?",
 		"create volume main":             "mean `holdfast volume add`?",
+		"token create":                   "mean `holdfast node add`?",
+		"volume snapshots":               "mean `holdfast snapshot list` or",
 		"df":                             "mean `holdfast volume list` or",
 		"logs":                           "mean `holdfast events` or",
 

@@ -34,7 +34,7 @@ func TestChecklistAndEvents(t *testing.T) {
 		onB(cli.ExitOK, "drill", "v", "--calm", "10ms")
 		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "all"),
 			"dismissed: backup, notify, zones.")
-		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--restore"), "holdfast backup set v")
+		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--restore"), "holdfast backup add v")
 
 		clitest.Mentions(t, onB(cli.ExitOK, "events", "--kind", "config", "--volume", "v", "--since", "1h"),
 			"info      volume v: export /data was changed",
