@@ -169,6 +169,7 @@ func (o *office) formatDisk(name string) {
 // install prepares a blank machine.
 func (o *office) install(name, version string) {
 	o.t.Helper()
+	o.must(name, "ip route add default via 10.0.0.90")
 	o.must(name, "apt install -y /var/tmp/holdfast_"+version+".deb >/dev/null 2>&1; mkdir /srv/big /srv/backups; "+
 		"echo '/dev/ubdb /srv/big ext4 nofail' >>/etc/fstab; "+
 		"echo 'none /srv/backups hostfs "+o.nas+",nofail' >>/etc/fstab; mount /srv/backups; "+
@@ -284,7 +285,7 @@ func (o *office) replaceNode() {
 func (o *office) exportSubdirectory() {
 	o.says("a", "holdfast export add main /home/web --client 10.0.0.91:ro",
 		"stay in the snapshots, backups and quota of /home", "--add-client")
-	o.must("w", "! cat /mnt/web/index.html /mnt/web/missing")
+	o.await("w", "! touch /mnt/web/index.html")
 	o.must("a", "holdfast export set main /home/web --add-client 10.0.0.0/24:rw,no_root_squash")
 
 	o.await("w", "grep hello /mnt/web/index.html")
