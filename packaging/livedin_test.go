@@ -5,7 +5,6 @@ package packaging
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,11 +16,9 @@ import (
 )
 
 // office is a site that has been lived in: three nodes with edited files and named disks, and the
-// machine w, which is their client and their mail server.
+// machine w, which is their client, their mail server and the NAS for their backups.
 type office struct {
 	*site
-	// nas is the directory of the host that the nodes have mounted on /srv/backups.
-	nas string
 	// mailsRead is the number of mails that earlier steps have seen.
 	mailsRead int
 }
@@ -81,7 +78,7 @@ func TestLivedInSite(t *testing.T) {
 }
 
 func newOffice(t *testing.T) *office {
-	o := &office{site: newSite(t), nas: t.TempDir()}
+	o := &office{site: newSite(t)}
 	debian := o.debian
 	copyModules(t, debian, "nfsv4", "nfsv3")
 	debian.write("/etc/cloud/cloud-init.disabled", nil)
@@ -96,10 +93,9 @@ func newOffice(t *testing.T) *office {
 		"LogLevel error\nKexAlgorithms curve25519-sha256\n"))
 	debian.run("chmod", "600", "/root/.ssh/id_ed25519")
 
-	if err := os.Chmod(o.nas, 0o755); err != nil {
-		t.Fatal(err)
-	}
 	o.boot("a", "b", "c", "w")
+	o.must("w", "dpkg --install /var/tmp/holdfast_1.2.0.deb; holdfast init --cluster nas --peer 10.0.0.19:7420; "+
+		"holdfast volume create nas --listen 10.0.0.19:2049 --export /backups --client 10.0.0.0/24:rw,no_root_squash")
 	return o
 }
 
@@ -172,7 +168,7 @@ func (o *office) install(name, version string) {
 	o.must(name, "ip route add default via 10.0.0.90")
 	o.must(name, "apt install -y /var/tmp/holdfast_"+version+".deb >/dev/null 2>&1; mkdir /srv/big /srv/backups; "+
 		"echo '/dev/ubdb /srv/big ext4 nofail' >>/etc/fstab; "+
-		"echo 'none /srv/backups hostfs "+o.nas+",nofail' >>/etc/fstab; mount /srv/backups; "+
+		"echo '10.0.0.19:/backups /srv/backups nfs nofail' >>/etc/fstab; mount /srv/backups; "+
 		"echo 'cache: 32MiB' >>/etc/holdfast/holdfast.yaml; echo '# ask Ann first' >>/etc/holdfast/holdfast.env")
 	o.formatDisk(name)
 }
