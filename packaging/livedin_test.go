@@ -238,7 +238,8 @@ func (o *office) addBackupJob() {
 }
 
 func (o *office) fillDisk() {
-	o.must("w", `fallocate -l $(df -B1 --output=size,used /mnt | awk 'NR == 2 { printf "%d", $1 * 0.85 - $2 }') /mnt/ann/large`)
+	const upTo85Percent = `df -B1 --output=used,avail /mnt | awk 'NR == 2 { printf "%d", ($1 + $2) * 0.85 - $1 }'`
+	o.must("w", "fallocate -l $("+upTo85Percent+") /mnt/ann/large; df /mnt")
 	o.awaitMail("8[0-9] ?%")
 
 	o.says("w", "! dd if=/dev/zero of=/mnt/ann/larger bs=1M conv=fsync", "No space left")
