@@ -149,7 +149,7 @@ func (o *office) awaitAlert(code string) api.Alert {
 func (o *office) awaitMail(subject string) {
 	o.t.Helper()
 	out := o.await("w", fmt.Sprintf(`grep -nE '^[^|]*(%s)' /run/mail | awk -F: '$1 > %d { print; found = 1; exit } `+
-		`END { exit !found }'`, subject, o.mailsRead))
+		`END { exit !found }' || { cut -d'|' -f1 /run/mail; false; }`, subject, o.mailsRead))
 	o.t.Log("mail " + out)
 	if _, err := fmt.Sscanf(out, "%d:", &o.mailsRead); err != nil {
 		o.t.Fatal(err)
@@ -159,7 +159,7 @@ func (o *office) awaitMail(subject string) {
 // formatDisk gives a node an empty file system on /srv/big.
 func (o *office) formatDisk(name string) {
 	o.t.Helper()
-	o.must(name, "mkfs.ext4 -qF -m 0 -e remount-ro /dev/ubdb 900M; mount /srv/big")
+	o.must(name, "mkfs.ext4 -qF -m 0 -e remount-ro /dev/ubdb; mount /srv/big")
 }
 
 // install prepares a blank machine.
@@ -238,9 +238,11 @@ func (o *office) addBackupJob() {
 }
 
 func (o *office) fillDisk() {
-	const upTo85Percent = `df -B1 --output=used,avail /mnt | awk 'NR == 2 { printf "%d", ($1 + $2) * 0.85 - $1 }'`
-	o.must("w", "fallocate -l $("+upTo85Percent+") /mnt/ann/large; df /mnt")
-	o.awaitMail("8[0-9] ?%")
+	for _, step := range []struct{ share, subject string }{{"0.85", "8[0-9] % full"}, {"0.99", "nearly full"}} {
+		missing := `df -B1 --output=used,avail /mnt | awk 'NR == 2 { printf "%.0f", ($1 + $2) * ` + step.share + ` - $1 }'`
+		o.must("w", "fallocate -l $("+missing+") /mnt/ann/large"+step.share+"; df /mnt")
+		o.awaitMail(step.subject)
+	}
 
 	o.says("w", "! dd if=/dev/zero of=/mnt/ann/larger bs=1M conv=fsync", "No space left")
 	if alert := o.awaitAlert("volume-full"); !strings.Contains(alert.Remedy, "/home") {
@@ -249,7 +251,7 @@ func (o *office) fillDisk() {
 	o.awaitMail("(DOWN|AT RISK).*full")
 	o.awaitDiary()
 
-	o.must("w", "rm /mnt/ann/large /mnt/ann/larger")
+	o.must("w", "rm /mnt/ann/large*")
 }
 
 // replaceDisk lets the disk of the volume's leader fail.
