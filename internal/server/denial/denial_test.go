@@ -80,6 +80,29 @@ func TestCommandAdmits(t *testing.T) {
 	}
 }
 
+func TestAdviceGrantsNoMoreThanNeeded(t *testing.T) {
+	for _, tt := range []struct {
+		entries      []string
+		attempt      Attempt
+		want, unwant string
+	}{
+		{[]string{"10.1.0.1:rw", "10.1.0.0/24:ro"}, Attempt{}, "10.0.0.7:ro", "10.0.0.7:rw"},
+		{[]string{"*:rw,xprtsec=mtls"}, Attempt{Transport: exportfs.TransportTLS}, "xprtsec=tls", "xprtsec=none"},
+		{[]string{"*:rw,no_root_squash"}, Attempt{Unprivileged: true}, "act as root", "each other"},
+	} {
+		record := Record{Attempt: tt.attempt}
+		record.Denial = volume.Denial{Kind: volume.DeniedEntry, Export: exportfs.ID("/data")}
+		record.Client = netip.MustParseAddr("10.0.0.7")
+		record.Flavor = rpc.AuthSys
+
+		refused, _ := record.Explain("main", tableOf(t, tt.entries...))
+		got := refused.Text + " " + refused.Command
+		if !strings.Contains(got, tt.want) || strings.Contains(got, tt.unwant) {
+			t.Errorf("%v: got %q, want %q and not %q", tt.entries, got, tt.want, tt.unwant)
+		}
+	}
+}
+
 func TestFloodIsBounded(t *testing.T) {
 	var log Log
 	honest := Attempt{Client: netip.MustParseAddr("10.0.0.7")}

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/rpc"
 )
 
 // anyExport stands for the path in the command for a client that has not said what it wants.
@@ -30,7 +31,7 @@ func (r *Record) Explain(volumeName string, table *export.Table) (api.RefusedCli
 	if target == nil {
 		refused.Reason = api.RefusedUnlisted
 		refused.Text = "it is not in the client list of the export that it wants, whose path it has not sent"
-		options = r.withPort([]string{"rw"})
+		options = r.withPort(newcomerOptions(allClients(table.Exports())))
 	} else {
 		refused.Export = target.Path
 		options = r.diagnose(target, table.Entry(target, r.Client), &refused)
@@ -107,7 +108,8 @@ func (r *Record) diagnose(target *exportfs.Export, entry *exportfs.Client, refus
 	switch {
 	case r.Unprivileged && !entry.Options.Insecure:
 		refused.Reason = api.RefusedPort
-		refused.Text = "its port is above 1023: mount with resvport, or allow that with insecure"
+		refused.Text = "its port is above 1023: mount with resvport, or allow that with insecure" +
+			impersonationRisk(entry)
 		return r.withPort(options)
 
 	case !flavorAccepted || !transportAccepted:
@@ -117,9 +119,12 @@ func (r *Record) diagnose(target *exportfs.Export, entry *exportfs.Client, refus
 		if !flavorAccepted {
 			demanded, _, _ := strings.Cut(exportfs.Demands(listed), ",")
 			options = append(options, demanded+":"+strings.TrimPrefix(sec, "sec="))
+			if r.Flavor == rpc.AuthSys {
+				refused.Text += impersonationRisk(entry)
+			}
 		}
 		if !transportAccepted {
-			options = append(options, "xprtsec=none:tls:mtls")
+			options = append(options, alsoTransport(listed, xprtsec))
 		}
 		return options
 
@@ -132,9 +137,41 @@ func (r *Record) diagnose(target *exportfs.Export, entry *exportfs.Client, refus
 		refused.Reason = api.RefusedRootSquash
 		refused.Text = "a write by root was denied, because root acts as user " +
 			strconv.FormatUint(uint64(rule.AnonUID), 10) + ": write as the files' owner, or trust its root"
+		if rule.Squash == exportfs.SquashAll {
+			refused.Text += ". All of its other users would then act as themselves too"
+		}
 		return append(forFlavor(entry, options, sec), "no_all_squash", "no_root_squash")
 	}
 	return nil
+}
+
+// impersonationRisk says what it costs to trust an address with less proof. Any user there can
+// cause the refusal, so the advice must not seem routine.
+func impersonationRisk(entry *exportfs.Client) string {
+	if entry.Options.Squash == exportfs.SquashNone {
+		return ", which lets any user of that machine act as root"
+	}
+	return ", which lets the users of that machine act as each other"
+}
+
+// alsoTransport returns the option that accepts the transports of a rule and one more, which is
+// given as such an option too.
+func alsoTransport(rule exportfs.Rule, xprtsec string) string {
+	for transport := exportfs.TransportPlain; transport <= exportfs.TransportMutualTLS; transport++ {
+		if !rule.Security.Refused.Has(transport) {
+			_, name, _ := strings.Cut(exportfs.Describe(rpc.AuthSys, transport), "xprtsec=")
+			xprtsec += ":" + name
+		}
+	}
+	return xprtsec
+}
+
+// allClients returns the entries of all exports.
+func allClients(exports []exportfs.Export) (clients []exportfs.Client) {
+	for i := range exports {
+		clients = append(clients, exports[i].Clients...)
+	}
+	return clients
 }
 
 // forFlavor prepares an entry's options so that the rights which follow apply to the flavor of sec.
@@ -153,8 +190,8 @@ func (r *Record) withPort(options []string) []string {
 	return options
 }
 
-// newcomerOptions returns the options for another client of an export. It gets no right that all
-// present clients lack, and its root is squashed.
+// newcomerOptions returns the options for another client of an export. It may write only if all
+// present clients may, and its root is squashed.
 func newcomerOptions(clients []exportfs.Client) []string {
 	var options []string
 	unprotected := func(c exportfs.Client) bool { return c.Options.AdmitsUnprotected() }
@@ -162,7 +199,7 @@ func newcomerOptions(clients []exportfs.Client) []string {
 		options = strings.Split(exportfs.Demands(clients[0].Options.Rule(0 /* export */)), ",")
 	}
 
-	if slices.ContainsFunc(clients, func(c exportfs.Client) bool { return !c.Options.ReadOnly }) {
+	if len(clients) > 0 && !slices.ContainsFunc(clients, func(c exportfs.Client) bool { return c.Options.ReadOnly }) {
 		options = append(options, "rw")
 	}
 	if slices.ContainsFunc(clients, func(c exportfs.Client) bool { return c.Options.NoSnapshotDir }) {
