@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -130,10 +129,6 @@ func (m *machine) withBackupDir(ctx context.Context, where *config.Repository, a
 	if err := attempt(); err != nil {
 		runsInTime(context.WithoutCancel(ctx), where.Location, done.Undo)
 		return err
-	}
-	if node.OnSystemDisk(dir) {
-		fmt.Fprintf(m.o.errOut, "warning: %s is on this machine's system disk, so its backups would be lost "+
-			"with the machine\n", dir)
 	}
 	return nil
 }

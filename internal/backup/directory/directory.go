@@ -30,6 +30,7 @@ import (
 
 	"holdfast/internal/base/mounts"
 	"holdfast/internal/base/shell"
+	"holdfast/internal/storage/datadir"
 )
 
 var (
@@ -40,6 +41,11 @@ var (
 	systemDirs = []string{"/", "/home", "/opt", "/srv", "/var", "/var/backups", "/var/lib", "/var/local"}
 	// mountDirs are meant to hold only mount points.
 	mountDirs = []string{"/media", "/mnt"}
+	// managedDirs are the directories in which a node creates and deletes replicas.
+	managedDirs = []string{
+		datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Adopted, datadir.Released, datadir.Kept,
+		datadir.FastParts,
+	}
 	// scratchDirs do not keep their files. The service has its own /tmp and /var/tmp.
 	scratchDirs = []string{"/dev", "/run", "/tmp", "/var/tmp"}
 )
@@ -147,6 +153,34 @@ func (m *Machine) OnSystemDisk(dir string) bool {
 		}
 	}
 	return true
+}
+
+// Judge examines the place of a new job's backups. It returns an error if the node itself may
+// delete them there, and a warning if they would be lost together with the volumes or the machine.
+func (m *Machine) Judge(dir string) (warning string, _ error) {
+	dir = m.Resolve(dir)
+	for inner := dir; inner != "/"; inner = filepath.Dir(inner) {
+		if m.isNodesOwn(inner) {
+			return fmt.Sprintf("%s is on a disk of node %s's own data, so its backups would be lost with that disk",
+				dir, m.Node), nil
+		}
+		if slices.Contains(managedDirs, filepath.Base(inner)) && m.isNodesOwn(filepath.Dir(inner)) {
+			return "", fmt.Errorf("the node manages %s by itself, and may delete what is there: use another directory",
+				inner)
+		}
+	}
+
+	if m.OnSystemDisk(dir) && !inAny(scratchDirs, dir) {
+		return fmt.Sprintf("%s is on the system disk of node %s, so its backups would be lost with that machine. "+
+			"If storage should be mounted there, mount it first", dir, m.Node), nil
+	}
+	return "", nil
+}
+
+// isNodesOwn reports whether dir is a node's data directory or one of its disks.
+func (m *Machine) isNodesOwn(dir string) bool {
+	exists := func(name string) bool { return m.ownerOf(filepath.Join(dir, name)) >= 0 }
+	return exists("identity/node.json") || exists(datadir.DiskMark)
 }
 
 // suspectedMountPoint returns the part of dir that looks like a mount point without its mount, or
@@ -284,12 +318,19 @@ func (m *Machine) explainDenial(dir string, err error) string {
 	}
 	owner := m.ownerOf(culprit)
 
-	// Only backups are handed over with all their files, in case the path is a mistake.
-	command := "chown "
-	if m.ownerOf(filepath.Join(dir, "format")) >= 0 {
-		command = "chown -R "
+	// The path may be a mistake, so only backups and empty directories are handed over.
+	var giveAway string
+	switch {
+	case m.ownerOf(filepath.Join(dir, "format")) >= 0:
+		giveAway = m.asRoot(dir, "chown -R "+m.userName()+":")
+	case m.isEmpty(dir):
+		giveAway = m.asRoot(dir, "chown "+m.userName()+":")
+	case unix.Access(m.at(dir), unix.R_OK) == nil:
+		giveAway = "leave its files alone, and name a new subdirectory of it instead"
+	default:
+		giveAway = "check that it is meant for these backups and has no other files, and then " +
+			m.asRoot(dir, "chown "+m.userName()+":")
 	}
-	giveAway := m.asRoot(dir, command+m.userName()+":")
 
 	switch point := m.suspectedMountPoint(dir); {
 	case point != "":

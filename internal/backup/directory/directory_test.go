@@ -1,6 +1,7 @@
 package directory
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -101,6 +102,25 @@ func TestExplain(t *testing.T) {
 		m.UID = 54321
 		if got := m.Explain(tt.dir, tt.err); !strings.Contains(got.Error(), tt.want) {
 			t.Errorf("%s after %v: got %q, want %q", tt.dir, tt.err, got, tt.want)
+		}
+	}
+}
+
+func TestJudge(t *testing.T) {
+	m := newMachine(t)
+	if err := os.WriteFile(m.at("/mnt/nfs/disk.id"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for dir, want := range map[string]string{
+		"/mnt/cifs/backups":      "<nil>",
+		"/srv/backups":           "system disk",
+		"/mnt/nfs/backups":       "own data",
+		"/mnt/nfs/trash/backups": "may delete",
+	} {
+		warning, err := m.Judge(dir)
+		if got := fmt.Sprint(warning, err); !strings.Contains(got, want) || (want == "<nil>" && warning != "") {
+			t.Errorf("%s: got %q, want %q", dir, got, want)
 		}
 	}
 }

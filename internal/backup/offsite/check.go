@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/backup/bucket"
+	"holdfast/internal/backup/directory"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/calendar"
 	"holdfast/internal/cluster"
@@ -104,6 +106,9 @@ func (t *trial) begin(ctx context.Context) (err error) {
 	opening, cancel := withTimeout(ctx, where, openTimeout)
 	defer cancel()
 
+	if err := t.judgeDirectory(opening); err != nil {
+		return err
+	}
 	if t.request.Create {
 		undo := t.prepare(opening, where)
 		defer func() {
@@ -127,6 +132,23 @@ func (t *trial) begin(ctx context.Context) (err error) {
 		}
 	}
 	return t.place.Put(ctx, t.probe(), []byte(t.request.Probe))
+}
+
+// judgeDirectory refuses a directory in which backups would be deleted, and warns of one that
+// protects against little. Only a single node can pass with such a directory, so the warning need
+// not travel between nodes.
+func (t *trial) judgeDirectory(ctx context.Context) error {
+	dir, isDir := t.place.(nodeDir)
+	if !isDir {
+		return nil
+	}
+	return dir.Do(ctx, func() error {
+		warning, err := directory.Here(t.Node).Judge(dir.String())
+		if warning != "" {
+			apiserver.Warn(ctx, "%s", warning)
+		}
+		return err
+	})
 }
 
 // follow is the part of each further node.
