@@ -55,9 +55,10 @@ func eachDisk(
 				return cmp.Compare(lacks(a), lacks(b))
 			})
 			alert := describe(status, worst, nodes)
-			if len(worst.Space.FewInodes) == 0 && shortFastPart(worst) == nil {
-				// The snapshot is chosen by the bytes that it frees, which says nothing about
-				// inodes or metadata.
+			// The snapshot is chosen by the bytes that it frees, which says nothing about inodes or
+			// metadata. And the first warning leaves time for remedies that destroy nothing.
+			lacksBytes := len(worst.Space.FewInodes) == 0 && shortFastPart(worst) == nil
+			if lacksBytes && worst.Space.Level() != api.SpaceLow {
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
 			alert = withStalledClone(alert, volumes, nodes)
@@ -74,6 +75,16 @@ func eachDisk(
 			found(alert)
 		}
 	}
+}
+
+// KeyVolume returns the volume that tells an alert from others with the same code. An alert about a
+// disk that several volumes share names none of them, so the first one stands for that disk.
+func KeyVolume(a *api.Alert) string {
+	aboutDisk := a.Code == codeSpaceLow || a.Code == codeNearlyFull || a.Code == codeFull
+	if a.Volume == "" && aboutDisk && len(a.Affects) > 0 {
+		return a.Affects[0]
+	}
+	return a.Volume
 }
 
 // shortVolumesByDisks returns the volumes that are short of space on some node, in sets that use

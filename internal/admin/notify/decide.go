@@ -28,6 +28,9 @@ const (
 	// minGap is the least time between two messages, unless the worst severity has changed. It
 	// combines the ends of many rebuilds, for example.
 	minGap = time.Minute
+	// roomGap is the least time before the news that a full volume has room again. A program that
+	// fills it, cleans up and tries again would otherwise cause two messages each time.
+	roomGap = 5 * time.Minute
 	// firstRetry is the delay after a failed delivery. It doubles up to maxRetry.
 	firstRetry, maxRetry = 5 * time.Second, 5 * time.Minute
 	// failuresToAlert is the number of consecutive failures that raise an alert.
@@ -86,7 +89,7 @@ type check struct {
 // keyOf identifies an alert across checks. An outage of a volume or group stays the same incident
 // whichever node holds it, and ends even if that node never returns.
 func keyOf(a *api.Alert) cluster.AlertKey {
-	key := cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
+	key := cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: alert.KeyVolume(a), Group: a.Group}
 	aboutService := a.Volume != "" || a.Group != ""
 	if a.Severity == api.SeverityDown && aboutService {
 		key.Node = ""
@@ -384,7 +387,18 @@ func (d *draft) due(past attempts) bool {
 		return true
 	}
 
+	if d.onlyHasRoomAgain() && past.sinceLast > 0 && past.sinceLast < roomGap {
+		return false
+	}
 	justSent := past.sinceLast > 0 && past.sinceLast < minGap
 	tooSoon := justSent && d.worstAfter == d.worstBefore
 	return d.confirmed && !tooSoon
+}
+
+// onlyHasRoomAgain reports whether the message says no more than that a volume is no longer full.
+func (d *draft) onlyHasRoomAgain() bool {
+	isOther := func(a api.Alert) bool { return !alert.IsAboutSpace(a.Code) }
+	hasOtherNews := len(d.message.Failovers) > 0 ||
+		slices.ContainsFunc(d.message.Begun, isOther) || slices.ContainsFunc(d.message.Ended, isOther)
+	return !hasOtherNews && d.worstBefore == rank(api.SeverityDown) && d.worstAfter < d.worstBefore
 }

@@ -174,9 +174,18 @@ func TestNotifier(t *testing.T) {
 			full := api.Alert{Code: "size-limit", Severity: api.SeverityDown, Volume: "v"}
 			w.run(30, "a +size-limit", nearly)
 			w.run(30, "a +size-limit", full)
-			w.run(30, "a -size-limit", nearly)
+			w.run(100, "a -size-limit", nearly)
 			w.run(30, "a +size-limit", full)
-			w.run(30, "a -size-limit")
+			w.run(100, "a -size-limit")
+		},
+		"a program keeps filling a volume": func(w *world) {
+			nearly := api.Alert{Code: "size-limit", Severity: api.SeverityAttention, Volume: "v"}
+			full := api.Alert{Code: "size-limit", Severity: api.SeverityDown, Volume: "v"}
+			w.run(3, "a +size-limit", full)
+			for range 8 {
+				w.run(3, "", nearly)
+				w.run(3, "", full)
+			}
 		},
 		"brief and passing alerts": func(w *world) {
 			w.run(1, "", down)

@@ -24,7 +24,7 @@ func AlertsToRecord(status *api.Status) []cluster.AlertKey {
 
 // keyOf returns what identifies an alert from one check to the next.
 func keyOf(a *api.Alert) cluster.AlertKey {
-	return cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
+	return cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: alert.KeyVolume(a), Group: a.Group}
 }
 
 // Events returns the events that bring the alerts recorded in state up to date. An alert is raised

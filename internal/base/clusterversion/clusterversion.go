@@ -178,6 +178,7 @@ const FormerNodeEvents = release12
 // SharedDatasets lets an export of an existing subdirectory leave its files in the dataset of the
 // enclosing export, and confines handles by a subtree check instead of making them all stale.
 const SharedDatasets = release12
+
 // OrderedBackups records in a backup where its snapshots stand in the volume's log.
 const OrderedBackups = release12
 
