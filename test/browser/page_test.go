@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client"
 	"holdfast/client/api"
@@ -265,10 +266,10 @@ func TestHostileNames(t *testing.T) {
 
 // TestReadme takes the README's screenshot, after a failover.
 func TestReadme(t *testing.T) {
-	tick := "20ms"
+	tick, history := "20ms", 90*time.Second // enough for a chart
 	if *readme == "" {
 		*readme = filepath.Join(t.TempDir(), "overview.png")
-		tick = calmTick
+		tick, history = calmTick, 0
 	}
 
 	site := startSite(t, tick)
@@ -289,13 +290,14 @@ func TestReadme(t *testing.T) {
 	_, err := site.api.SetChecklist(t.Context(), api.ChecklistRequest{Dismissed: api.ChecklistCodes})
 	site.check(err)
 
+	time.Sleep(history)
 	site.check(site.KillLeader(t.Context(), t.Logf))
 	browser.Await("main", "AT RISK.*clients waited")
 	for range 2 {
 		site.check(site.Revive(0, t.Logf))
 	}
-	browser.Await("main", `OK.*[1-9]\d ops/s.*failover.*clients waited`)
+	browser.Await("main", `OK.*Throughput.*written \d.*[1-9]\d ops/s.*failover.*clients waited`)
 
 	site.check(os.MkdirAll(filepath.Dir(*readme), 0o755))
-	browser.Screenshot(*readme, 940)
+	browser.Screenshot(*readme, 1300)
 }
