@@ -84,6 +84,8 @@ func newOffice(t *testing.T) *office {
 	debian.write("/etc/cloud/cloud-init.disabled", nil)
 	debian.write("/var/tmp/holdfast_1.1.0.deb", releasedPackages(t, "1.1.0", compat.Release11).deb)
 	debian.write("/var/tmp/holdfast_1.2.0.deb", buildPackage(t, "1.2.0").deb)
+	// mount.nfs needs this file of the package netbase for NFSv3.
+	debian.write("/etc/protocols", []byte("tcp 6 TCP\nudp 17 UDP\n"))
 	debian.program("/usr/local/bin/diary", diaryScript)
 	debian.program("/usr/local/bin/mail-sink", mailScript)
 
