@@ -187,8 +187,8 @@ func releasedPackages(t *testing.T, version, commit string) packages {
 	const script = `git -C .. archive "$0" | tar -xC "$1"
 		DIST="$2.tmp" WITHOUT_AWS=1 "$1/dev" package "$3"
 		mv "$2.tmp" "$2"`
-	out, err := exec.Command("bash", "-eo", "pipefail", "-c", script, commit, t.TempDir(), dist, version).CombinedOutput()
-	if err != nil {
+	build := exec.Command("bash", "-eo", "pipefail", "-c", script, commit, t.TempDir(), dist, version)
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build release %s (a shallow clone needs `git fetch --unshallow`): %v\n%s", version, err, out)
 	}
 	return readPackages(t, version, dist)

@@ -136,8 +136,8 @@ func (o *office) awaitDiary() {
 // awaitAlert waits for an alert with a code, and returns it.
 func (o *office) awaitAlert(code string) api.Alert {
 	o.t.Helper()
-	out := o.await("a", fmt.Sprintf(`holdfast status -o json >/run/status; grep -q '"%s"' /run/status && cat /run/status`,
-		code))
+	out := o.await("a", fmt.Sprintf(
+		`holdfast status -o json >/run/status; grep -q '"%s"' /run/status && cat /run/status`, code))
 	var status api.Status
 	if err := json.Unmarshal([]byte(out), &status); err != nil {
 		o.t.Fatal(err)
@@ -190,8 +190,8 @@ func (o *office) settleIn() {
 		// Release 1.1 could not write to a directory for backups without this.
 		o.must(name, "mkdir -p /srv/backups/main /etc/systemd/system/holdfast.service.d; "+
 			"chown holdfast: /srv/backups/main; "+
-			`printf '[Service]\nReadWritePaths=-/srv/backups/main\n' >/etc/systemd/system/holdfast.service.d/override.conf; `+
-			"systemctl daemon-reload")
+			`printf '[Service]\nReadWritePaths=-/srv/backups/main\n' `+
+			">/etc/systemd/system/holdfast.service.d/override.conf; systemctl daemon-reload")
 	}
 	o.must("a", "holdfast init --cluster office "+slowTiming)
 	o.join("b", "holdfast node add")
@@ -225,7 +225,8 @@ func (o *office) upgrade() {
 		o.says("a", "holdfast node list", `(?s)(`+regexp.QuoteMeta(version)+`.*){3}`)
 		for _, name := range officeNodes {
 			if got := o.await(name, settings); got != before[name] {
-				o.t.Errorf("with release %s, node %s has the settings:\n%s\nwant:\n%s", version, name, got, before[name])
+				o.t.Errorf("with release %s, node %s has the settings:\n%s\nwant:\n%s",
+					version, name, got, before[name])
 			}
 		}
 		o.awaitDiary()
@@ -241,7 +242,8 @@ func (o *office) addBackupJob() {
 
 func (o *office) fillDisk() {
 	for _, step := range []struct{ share, subject string }{{"0.85", "8[0-9] % full"}, {"0.99", "nearly full"}} {
-		missing := `df -B1 --output=used,avail /mnt | awk 'NR == 2 { printf "%.0f", ($1 + $2) * ` + step.share + ` - $1 }'`
+		missing := `df -B1 --output=used,avail /mnt | ` +
+			`awk 'NR == 2 { printf "%.0f", ($1 + $2) * ` + step.share + ` - $1 }'`
 		o.must("w", "fallocate -l $("+missing+") /mnt/ann/large"+step.share+"; df /mnt")
 		o.awaitMail(step.subject)
 	}

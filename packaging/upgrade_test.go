@@ -26,7 +26,8 @@ func TestUpgradeKeepsEditedFiles(t *testing.T) {
 	installers := map[string]func(debian *chroot, version string){
 		"deb": func(debian *chroot, version string) {
 			debian.write("/root/holdfast.deb", releases[version].deb)
-			debian.run("apt-get", "install", "-y", "--allow-downgrades", "--no-install-recommends", "/root/holdfast.deb")
+			debian.run("apt-get", "install", "-y", "--allow-downgrades", "--no-install-recommends",
+				"/root/holdfast.deb")
 		},
 		"rpm": func(debian *chroot, version string) {
 			debian.write("/root/holdfast.rpm", releases[version].rpm)

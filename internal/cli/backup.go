@@ -64,7 +64,8 @@ func newBackupSet(o *options) *cobra.Command {
 	cmd := newBackupChange(o)
 	cmd.Use = "set VOLUME JOB FLAGS..."
 	cmd.Short = "Change a backup job"
-	cmd.Long = `Change only the settings given as flags, which ` + "`holdfast backup add --help`" + ` explains. A job that
+	cmd.Long = `Change only the settings given as flags, which ` +
+		"`holdfast backup add --help`" + ` explains. A job that
 does not exist is added. To replace the key of existing backups, use ` + "`holdfast backup change-key`" + `.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`

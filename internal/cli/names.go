@@ -136,7 +136,10 @@ var guesses = []guess{
 	{tried: []string{"alert show"}, meant: []string{"alert list"}},
 	{tried: []string{"alert set"}, meant: []string{"alert remove", "alert add"}},
 	{tried: []string{"alert mute", "alert silence"}, meant: []string{"node maintenance on"}},
-	{tried: []string{"passwd", "password", "user passwd", "user password"}, meant: []string{"user set NAME --password"}},
+	{
+		tried: []string{"passwd", "password", "user passwd", "user password"},
+		meant: []string{"user set NAME --password"},
+	},
 	{tried: []string{"user show"}, meant: []string{"user list"}},
 	{tried: []string{"cert remove"}, meant: []string{"cert revoke"}},
 	{tried: []string{"cert show"}, meant: []string{"cert list"}},

@@ -16,7 +16,6 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-//nolint:lll // an example is one line, so that it can be copied
 func newVolume(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "volume",
@@ -35,7 +34,6 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-//nolint:lll // an example is one line, so that it can be copied
 func newVolumeAdd(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir settingFlags[config.Export]

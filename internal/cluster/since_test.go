@@ -14,7 +14,9 @@ func TestNewSettingNeedsFinalizedUpgrade(t *testing.T) {
 		"create": {AddVolume: &AddVolume{Spec: spec}},
 		"set":    {SetVolume: &SetVolume{Spec: spec}},
 		"value":  {SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Delegations: config.DelegationsOld}}},
-		"nested": {SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Backups: []config.Backup{{Rate: 1 << 20}}}}},
+		"nested": {
+			SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Backups: []config.Backup{{Rate: 1 << 20}}}},
+		},
 		"export": {SetExport: &SetExport{Export: &config.Export{Snapshots: config.SnapshotSchedule{Monthly: 1}}}},
 		"zone":   {ApplySpec: &ApplySpec{Spec: config.Spec{TimeZone: "Europe/Berlin"}}},
 		"tick":   {ApplySpec: &ApplySpec{Spec: config.Spec{Tick: config.Duration(time.Second)}}},

@@ -69,7 +69,8 @@ func (s *site) receiveHome(from *site, base, target string, mirror bool) {
 
 	s.run(dataset.Command{BeginTransfer: &begin})
 	check(s.t, send(from, options, s, "/home", target, nil /* interrupt */))
-	finish := &dataset.FinishTransfer{Path: "/home", ID: target, Cursor: s.cursor("/home"), Snapshot: new(named(target))}
+	cursor := s.cursor("/home")
+	finish := &dataset.FinishTransfer{Path: "/home", ID: target, Cursor: cursor, Snapshot: new(named(target))}
 	s.run(dataset.Command{FinishTransfer: finish})
 	s.settle()
 	s.wantListed("the received files", plain(s.list("/home"), true /* times */),
@@ -83,7 +84,8 @@ func TestSharedExportStaysInOuterDataset(t *testing.T) {
 	used := node.dataset("/home").Usage
 
 	quota := exportfs.Quota{Total: exportfs.Usage{Bytes: used.Bytes + 1<<20}}
-	node.exportSpecs(schema.ExportSpec{Path: "/home", Quota: quota}, schema.ExportSpec{Path: "/home/ann/web", MayShare: true})
+	node.exportSpecs(schema.ExportSpec{Path: "/home", Quota: quota},
+		schema.ExportSpec{Path: "/home/ann/web", MayShare: true})
 	if info := node.dataset("/home"); info.Usage != used || info.Problem != "" || node.v.HasWork() {
 		t.Errorf("the outer dataset is %+v, want it unchanged with the usage %v, and no work", info, used)
 	}
@@ -242,7 +244,8 @@ func TestMirrorMovesFilesOutOfSharedExport(t *testing.T) {
 
 	source.ok(source.move("/home/ann", "/home/anne"))
 	source.snapshot("/home", "third")
-	mirror.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/home", ID: "third", Base: named("second").ID}})
+	begin := &dataset.BeginTransfer{Path: "/home", ID: "third", Base: named("second").ID}
+	mirror.run(dataset.Command{BeginTransfer: begin})
 	options := snapdiff.SendOptions{Path: "/home", Base: named("second").ID, Target: named("third").ID}
 	if err := send(source, options, mirror, "/home", "third", nil /* interrupt */); !errors.Is(err, cause.Conflict) {
 		t.Errorf("a transfer that moves the exported directory: got %v, want Conflict", err)

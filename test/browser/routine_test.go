@@ -188,7 +188,8 @@ func restoreFiles(page console, mount *nfsclient.V4) {
 	// The whole export is restored in place, and the result can be found again.
 	site.check(mount.Remove(page.t.Context(), mount.Root(), "budget.txt"))
 	page.follow("Close", "Restore this directory")
-	page.confirm(`.*restore projects /reports --job nightly --backup \S+ --only=missing`, "Restore", "Restored /reports")
+	page.confirm(`.*restore projects /reports --job nightly --backup \S+ --only=missing`,
+		"Restore", "Restored /reports")
 	site.expectFile(mount, "budget.txt", "first draft")
 	page.visit("volumes/projects/protection")
 	page.Await("[aria-label='List of restores in projects']", `/reports.*helpdesk.*done.*1 file from backup`)

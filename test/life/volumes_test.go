@@ -335,7 +335,8 @@ func exportSubdirectory(t *turn) {
 			return err
 		})
 		if err == nil && !strings.Contains(added.errOut, "do not see it yet") {
-			t.fail(ruleAccess, "an old handle still reaches %s of %s, whose export does not admit the client", inner, v.name)
+			t.fail(ruleAccess, "an old handle still reaches %s of %s, whose export does not admit the client",
+				inner, v.name)
 		}
 		_ = t.read(v, outer, clientTimeout) // It fails the story if files are lost.
 	}

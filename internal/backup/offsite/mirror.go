@@ -242,7 +242,9 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 	}
 	if !begun.Complete {
 		options := snapdiff.SendOptions{Path: m.spec.Export, Base: base, Target: target.ID, Cursor: begun.Cursor}
-		err := other.stream(ctx, target, m.throttle, func(ctx context.Context, write func(*snapdiff.Batch) error) error {
+		err := other.stream(ctx, target, m.throttle, func(
+			ctx context.Context, write func(*snapdiff.Batch) error,
+		) error {
 			return m.produceBatches(ctx, options, write)
 		})
 		if err != nil {

@@ -518,7 +518,9 @@ func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (
 
 // confine passes on the result of a step between the present and a snapshot, unless it leads out of
 // the caller's export. It does so if the directory has been moved since the snapshot.
-func (t *Tree) confine(cred *schema.Cred, dir *schema.Inode, status nfsstatus.Status) (*schema.Inode, nfsstatus.Status) {
+func (t *Tree) confine(
+	cred *schema.Cred, dir *schema.Inode, status nfsstatus.Status,
+) (*schema.Inode, nfsstatus.Status) {
 	if status == nfsstatus.OK && cred != nil && t.tx.Outside(cred.Export, dir) {
 		return nil, nfsstatus.ErrAccess
 	}

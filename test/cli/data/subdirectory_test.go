@@ -104,14 +104,16 @@ func exportSubdirectory(t *testing.T, version string) {
 	}
 	dir, err := walk(site, home, "web")
 	site.Must(err)
-	wantStatus(t, "a rename across the boundary", home.Rename(ctx, dir, "index", home.Root(), "index"), nfsstatus.ErrXDev)
+	err = home.Rename(ctx, dir, "index", home.Root(), "index")
+	wantStatus(t, "a rename across the boundary", err, nfsstatus.ErrXDev)
 
 	// Only a quota or snapshots of its own are refused, and so is what would leave it without any.
 	clitest.Mentions(t, run(cli.ExitFailed, "export", "set", "main", "/home/web", "--snapshots", "daily=7"),
 		"nothing was changed", "let it share those of /home")
 	clitest.Mentions(t, run(cli.ExitFailed, "snapshot", "create", "main", "/home/web"), "name that export instead")
 	clitest.Mentions(t, run(cli.ExitFailed, "export", "remove", "main", "/home"), "remove it first")
-	if out := run(cli.ExitOK, "export", "set", "main", "/home", "--snapshots", "daily=7"); strings.Contains(out, "web") {
+	out = run(cli.ExitOK, "export", "set", "main", "/home", "--snapshots", "daily=7")
+	if strings.Contains(out, "web") {
 		t.Errorf("want no warning about the subdirectory, got:\n%s", out)
 	}
 
@@ -120,8 +122,8 @@ func exportSubdirectory(t *testing.T, version string) {
 	site.MustRead(web, "restored", []byte("second"))
 	run(cli.ExitOK, "volume", "check", "main")
 
-	clitest.Mentions(t, run(cli.ExitFailed, "export", "remove", "main", "/home/web", "--delete-data", "--yes=/home/web"),
-		"nothing was deleted", "delete them on a client")
+	out = run(cli.ExitFailed, "export", "remove", "main", "/home/web", "--delete-data", "--yes=/home/web")
+	clitest.Mentions(t, out, "nothing was deleted", "delete them on a client")
 
 	run(cli.ExitOK, "export", "set", "main", "/home/web", "--client", everyone+",no_snapdir")
 	_, err = walk(site, home, ".snapshot/monday/web")

@@ -99,7 +99,8 @@ func TestRefusalsNameTheirSetting(t *testing.T) {
 			{editOf("notify ops", map[string]any{"name": "ops", "mail": mail}), "mail server", "nonsense"},
 			{editOf("nodes a zone", "a b"), "zone", "invalid name"},
 		} {
-			_, err := site.Nodes[0].API().Edit(site.Context(), api.EditRequest{Edits: []api.Edit{tt.edit}, DryRun: true})
+			request := api.EditRequest{Edits: []api.Edit{tt.edit}, DryRun: true}
+			_, err := site.Nodes[0].API().Edit(site.Context(), request)
 			fits := func(problem api.Problem) bool {
 				plain := !strings.Contains(problem.Message, "--") && !strings.Contains(problem.Message, "[0]")
 				atKey := strings.HasSuffix(strings.Join(problem.Key, " "), tt.key)
