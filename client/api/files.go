@@ -168,7 +168,8 @@ type FileVersion struct {
 }
 
 // FileRestoreRequest asks for an earlier version of a file or a directory. Without a snapshot or a
-// backup, that is the newest version that differs from the present one.
+// backup, that is the newest version that differs from the present one. An existing directory is
+// restored in place without one only if it has just one earlier version.
 type FileRestoreRequest struct {
 	// Path is the path in the volume, which starts with that of the export.
 	Path string `json:"path,omitzero"`

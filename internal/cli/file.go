@@ -232,7 +232,8 @@ func newFileRestore(o *options) *cobra.Command {
 		Short: "Restore a file or a directory, in its place or beside it",
 		Long: `Restore a file, or a directory with everything in it, with the owners and permissions that it had.
 Without --snapshot or --backup, this takes the newest version that differs from the present one. For a
-directory, that is the newest snapshot or backup that has it.
+directory, that is the newest snapshot or backup that has it. To restore an existing directory in place,
+name the last one from before the loss; if there are several, the command lists them.
 
 If PATH exists, choose one of these; on a terminal, the command asks:
 
@@ -243,7 +244,7 @@ If PATH exists, choose one of these; on a terminal, the command asks:
 
 The first three keep PATH and its subdirectories, so their mounts go on working, and leave unchanged
 files alone. PATH may then be a whole export. Nothing is deleted: displaced files go to a directory
-.replaced-DATE-RANDOM at the top of the export, which only their owner can enter. Programs that have
+.replaced-DATE-RANDOM at the top of the export, which only one user can enter. Programs that have
 one open keep using it, until they open its path again. A client may take a minute to notice the
 restore, unless you list the directory there.
 
@@ -252,7 +253,7 @@ damaged, what is intact is restored beside PATH, and the rest is listed.
 
 Exit code: 0 if it is restored completely, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export file restore main /home/ann/report.odt
-  holdfast export file restore main /home/ann --only missing
+  holdfast export file restore main /home/ann --snapshot daily.2030-01-31_0000 --only missing
   holdfast export file restore main /home/ann/thesis --snapshot daily.2030-01-31_0000 --beside
   holdfast export file restore main /home/ann/report.odt --backup 2030-01-04T02:30:00Z --replace`,
 		Args:              cobra.ExactArgs(2),

@@ -510,6 +510,9 @@ func (b *backupJob) saveNew(
 
 	b.checkClock(ctx)
 	next = newBackup(ctx, session, b.now)
+	if zone := b.zone(); zone != time.UTC && b.Volume.Version() >= clusterversion.OrderedBackups {
+		next.Zone = zone.String()
+	}
 	next.ID += b.idSuffix()
 	own, err := b.snapshots()
 	if err != nil {
@@ -752,7 +755,7 @@ func (b *backupJob) sources(
 // expire with the next backup.
 func (b *backupJob) retained(ctx context.Context, all []repository.Backup) func(repository.Backup) bool {
 	keepAll := func(repository.Backup) bool { return true }
-	keep := retain(all, b.spec.Retention(), b.zone())
+	keep := retain(all, b.spec.Retention())
 	if len(keep) == len(all) {
 		return keepAll
 	}

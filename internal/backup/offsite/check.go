@@ -250,11 +250,11 @@ func checkExpiry(
 	existing := len(all)
 	if request.TakeOver {
 		// This stands for the job's first backup.
-		all = append(all, repository.Backup{Time: time.Now()})
+		all = append(all, repository.Backup{Time: time.Now(), Zone: zone.String()})
 	}
 
 	keep := request.Job.Retention()
-	expiring := len(all) - len(retain(all, keep, zone))
+	expiring := len(all) - len(retain(all, keep))
 	if expiring > 0 {
 		return fmt.Errorf("the next backup would delete %d of the %d in %s, "+
 			"because the job keeps %v: raise --keep, or confirm with --yes",

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/client/api"
 	"holdfast/internal/base/abridge"
 	"holdfast/internal/base/cause"
@@ -16,7 +18,6 @@ import (
 	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -37,20 +38,22 @@ const (
 // scratch dataset with the export as they were when it began, and has dataset.Merge commands make
 // up the difference. Those check what clients may have changed since.
 //
-// A directory gets its permissions before its files, and each file is exchanged at one instant. The
-// whole is not atomic, but a repeated restore finds the rest of the difference.
+// Each file is exchanged at one instant. The whole is not atomic, but a repeated restore finds the
+// rest of the difference. filemergedir.go keeps each file as closed as it was at every step.
 type merge struct {
 	*fileRestore
 	ctx      context.Context
 	view     *browse.View
 	scratch  string
-	aside    dataset.Aside // without Top
+	aside    dataset.Aside // without Top and Keeper
 	progress *restoreProgress
 
-	// limit is the export's quota, and usage is what it will hold after the planned steps.
-	limit, usage exportfs.Usage
+	// need is set in a merge that changes nothing, and adds up what the export would gain.
+	need *mergeNeed
 	// pending is the command that is being put together, or nil.
-	pending *dataset.Merge
+	pending *pendingMerge
+	// toOpen has the directories that get their attributes at the end, the inner ones first.
+	toOpen []*mergeDir
 	// asideDirs has the paths of the owners' directories that are in use, and firstAsideDir one.
 	asideDirs     map[string]bool
 	firstAsideDir string
@@ -64,11 +67,27 @@ type merge struct {
 	linksAside map[schema.Ino]uint32
 }
 
-// mergeDir is a directory that is being changed.
-type mergeDir struct {
-	path, top string // top is its dataset.Aside.Top
-	present   schema.Ino
-	restored  schema.Ino // 0 if the directory is being emptied
+// pendingMerge is a command, with the files and bytes that it restores.
+type pendingMerge struct {
+	*dataset.Merge
+	dir          *mergeDir
+	files, bytes uint64
+}
+
+// mergeNeed is what a merge adds to the usage of its export.
+type mergeNeed struct {
+	exportfs.Usage
+	asideDirs map[string]bool // that are counted, as far as they are tracked
+}
+
+// addAsideDir counts a directory for displaced files, and those between it and top.
+func (n *mergeNeed) addAsideDir(top, dir string) {
+	for ; len(dir) > len(top) && !n.asideDirs[dir]; dir = path.Dir(dir) {
+		n.Usage = n.Plus(exportfs.Usage{Files: 1, Bytes: schema.InodeCost + schema.NameCost})
+		if len(n.asideDirs) < maxTrackedLinks {
+			n.asideDirs[dir] = true
+		}
+	}
 }
 
 // linkStep holds the arguments of a postponed call of merge.put.
@@ -102,34 +121,58 @@ func (r *fileRestore) mergeIntoPlace(ctx context.Context, scratch *part, dir sch
 	if err != nil {
 		return err
 	}
-	if jobs.beginsMerge != nil {
-		jobs.beginsMerge(r.result.FileSource)
-	}
 
-	m := &merge{
-		fileRestore: r,
-		ctx:         ctx,
-		scratch:     scratch.dataset,
-		aside:       dataset.Aside{Date: r.today(), Secret: rand.Text()},
-		progress:    &restoreProgress{destination: scratch.dataset, say: say},
-		limit:       info.Limit,
-		usage:       info.Usage,
-		asideDirs:   map[string]bool{},
-		twins:       map[schema.Ino]schema.Ino{},
-		linksAside:  map[schema.Ino]uint32{},
-	}
-	done := jobs.announce(m.progress)
+	progress := &restoreProgress{destination: scratch.dataset, say: say}
+	done := jobs.announce(progress)
 	defer done()
 
 	r.result.Files = 0
 	r.result.Bytes = 0
 	r.result.Kept = ""
-	err = jobs.view(ctx, r.at, func(view *browse.View) error {
-		m.view = view
+	return jobs.view(ctx, r.at, func(view *browse.View) error {
+		newMerge := func(restore *fileRestore) *merge {
+			return &merge{
+				fileRestore: restore,
+				ctx:         ctx,
+				view:        view,
+				scratch:     scratch.dataset,
+				aside:       dataset.Aside{Date: r.today(), Secret: rand.Text()},
+				progress:    progress,
+				asideDirs:   map[string]bool{},
+				twins:       map[schema.Ino]schema.Ino{},
+				linksAside:  map[schema.Ino]uint32{},
+			}
+		}
+
+		if info.Limit != (exportfs.Usage{}) {
+			trial := newMerge(&fileRestore{jobs: jobs, at: r.at, request: r.request})
+			if err := trial.checkRoom(source, dir, &info); err != nil {
+				return err
+			}
+		}
+
+		if jobs.beginsMerge != nil {
+			jobs.beginsMerge(r.result.FileSource)
+		}
+		m := newMerge(r)
+		defer m.describeAside()
 		return m.run(source, dir)
 	})
-	m.describeAside()
-	return err
+}
+
+// checkRoom is like run, but only checks that the export's quota would not stop that halfway.
+func (m *merge) checkRoom(source string, dir schema.Ino, export *dataset.Info) error {
+	m.need = &mergeNeed{asideDirs: map[string]bool{}}
+	if err := m.run(source, dir); err != nil {
+		return err
+	}
+
+	after := export.Usage.Plus(m.need.Usage)
+	if export.Limit.Allows(export.Usage, after) {
+		return nil
+	}
+	return fmt.Errorf("%w. Nothing was changed. What is set aside still counts, so it must allow %s and %d files",
+		m.errQuota(), humanize.IBytes(after.Bytes), after.Files)
 }
 
 // run merges the file at the path source in the scratch dataset. dir is the present directory above
@@ -143,12 +186,11 @@ func (m *merge) run(source string, dir schema.Ino) error {
 
 	var err error
 	if len(m.at.names) == 0 {
-		err = m.mergeDirectory(m.at.path, m.at.path, restored, present, !m.onlyMissing())
+		err = m.mergeDirectory(&mergeDir{top: m.at.path}, m.at.path, restored, present)
 	} else {
-		parent := &mergeDir{path: path.Dir(m.at.path), top: m.at.asideTop(), present: dir, restored: restored.Parent}
-		if parent.top == m.at.path {
-			parent.top = parent.path // an export stays, so nothing is set aside here
-		}
+		parent := m.parentDir()
+		parent.present = dir
+		parent.restored = restored.Parent
 		err = m.mergeEntry(parent, path.Base(m.at.path), restored, present)
 	}
 	if err != nil {
@@ -160,7 +202,10 @@ func (m *merge) run(source string, dir schema.Ino) error {
 			return err
 		}
 	}
-	return m.flush()
+	if err := m.flush(); err != nil {
+		return err
+	}
+	return m.openDirectories()
 }
 
 func (m *merge) onlyMissing() bool { return m.request.Only == api.OnlyMissing }
@@ -174,20 +219,12 @@ func (m *merge) mergeEntry(dir *mergeDir, name string, restored, present *schema
 	switch {
 	case present == nil:
 	case m.view.IsOtherDataset(present):
-		m.skip("%q is an export of its own now, and was left as it is: restore it separately", file)
+		m.skip(dir, "%q is an export of its own now, and was left as it is: restore it separately", file)
 		return nil
 	case restored.Type == schema.TypeDir && present.Type == schema.TypeDir:
-		if keep, resets := m.mayKeep(restored, present); keep {
-			return m.mergeDirectory(file, dir.top, restored, present, resets)
-		}
-		if m.onlyMissing() {
-			m.skip("%q is another directory than in the past, and may admit more users, so nothing was put there: "+
-				"give it the former owner %d, group %d, mode %04o and ACL", file, restored.UID, restored.GID,
-				restored.Mode)
-			return nil
-		}
+		return m.mergeDirectory(dir, file, restored, present)
 	case m.onlyMissing() && restored.Type == schema.TypeDir:
-		m.skip("%q is no longer a directory, so its files were not restored: move it away", file)
+		m.skip(dir, "%q is no longer a directory, so its files were not restored: move it away", file)
 		return nil
 	case m.onlyMissing() && !hasLinks:
 		m.result.Unchanged++
@@ -202,7 +239,7 @@ func (m *merge) mergeEntry(dir *mergeDir, name string, restored, present *schema
 		m.result.Unchanged++
 		return nil
 	case m.view.IsPinned(present):
-		m.skip("%q is or contains an export, so no file can take its place", file)
+		m.skip(dir, "%q is or contains an export, so no file can take its place", file)
 		return nil
 	}
 
@@ -213,74 +250,32 @@ func (m *merge) mergeEntry(dir *mergeDir, name string, restored, present *schema
 	return m.put(dir, name, restored, present)
 }
 
-// mayKeep reports whether the present directory may receive the entries of the restored one, and
-// whether it gets that one's attributes.
-//
-// A file is often protected only by its directory, and a user may have put another directory under
-// the name: an open one to receive a victim's files, or a victim's own, to have it opened or given
-// away.
-func (m *merge) mayKeep(restored, present *schema.Inode) (keep, resets bool) {
-	then := snapdiff.BasicAttributes(restored)
-	now := snapdiff.BasicAttributes(present)
-	isOriginal := m.view.Dataset.FileID(present) == restored.Origin || m.view.IsPinned(present)
-
-	switch {
-	case m.onlyMissing():
-		return isOriginal || !admitsMore(&now, &then), false
-	case isOriginal || present.Entries == 0:
-		return true, true
-	case present.UID != restored.UID:
-		return false, false
-	}
-
-	// It is another directory of the same owner, which may be closed further but is never opened.
-	opens := admitsMore(&then, &now)
-	return !opens || !admitsMore(&now, &then), !opens
-}
-
-// mergeDirectory merges two directories. top is the mergeDir.top of their parent, and resets means
-// that the present one gets the attributes of the restored one.
-func (m *merge) mergeDirectory(file, top string, restored, present *schema.Inode, resets bool) error {
-	if schema.CheckPath(file) != nil {
-		m.skip("%q is too deep to be restored in place: restore a directory above it with --beside", file)
-		return nil
-	}
-	if m.view.IsExported(file) {
-		top = file
-	}
-	dir := &mergeDir{path: file, top: top, present: present.Ino, restored: restored.Ino}
-
-	switch {
-	case m.view.SameAttributes(restored, present):
-	case resets:
-		// The files may be safe only with these permissions, so without them, none is restored.
-		if done, err := m.resetAttributes(dir); !done {
-			return err
-		}
-		m.result.Files++
-	case admitsMore(new(snapdiff.BasicAttributes(present)), new(snapdiff.BasicAttributes(restored))):
-		m.warnAbout("%q keeps its present permissions, which may admit more users than the former ones", file)
-	case !m.onlyMissing():
-		m.warnAbout("%q is another directory than in the past, and keeps its stricter permissions", file)
-	}
-
+// mergeEntries merges the entries of two directories.
+func (m *merge) mergeEntries(dir *mergeDir, restored, present *schema.Inode) error {
 	if m.request.Replace {
 		for name, child := range m.view.Children(present) {
-			if m.view.Child(restored, name) != nil {
-				continue
+			var err error
+			if dir.holdsAside(name, child) && !m.view.IsPinned(child) {
+				err = m.sweep(dir, name, child)
+			} else if m.view.Child(restored, name) == nil {
+				err = m.evict(dir, name, child)
 			}
-			if err := m.evict(dir, name, child); err != nil {
+			if err != nil {
 				return err
 			}
 		}
 	}
+	return m.restoreEntries(dir, restored, func(name string) *schema.Inode { return m.view.Child(present, name) })
+}
 
+// restoreEntries restores each entry of a directory. present returns the file that has its name.
+func (m *merge) restoreEntries(dir *mergeDir, restored *schema.Inode, present func(string) *schema.Inode) error {
 	for name, child := range m.view.Children(restored) {
 		// What an earlier restore has set aside is not worth displacing anything.
-		if file == top && dataset.IsAsideDir(name, child) {
+		if dir.holdsAside(name, child) {
 			continue
 		}
-		if err := m.mergeEntry(dir, name, child, m.view.Child(present, name)); err != nil {
+		if err := m.mergeEntry(dir, name, child, present(name)); err != nil {
 			return err
 		}
 	}
@@ -295,12 +290,11 @@ func (m *merge) put(dir *mergeDir, name string, restored, present *schema.Inode)
 	}
 
 	usage, dataBytes := m.view.Usage(restored)
-	if step.Twin == 0 {
-		after := m.usage.Plus(usage)
-		if !m.limit.Allows(m.usage, after) {
-			return m.errQuota()
+	if m.need != nil {
+		m.need.Bytes += schema.NameCost
+		if step.Twin == 0 {
+			m.need.Usage = m.need.Plus(usage)
 		}
-		m.usage = after
 	}
 
 	if present != nil {
@@ -308,9 +302,43 @@ func (m *merge) put(dir *mergeDir, name string, restored, present *schema.Inode)
 			return err
 		}
 	}
-	m.result.Files += usage.Files
-	m.result.Bytes += dataBytes
-	return m.add(dir, step)
+	if err := m.add(dir, step); err != nil {
+		return err
+	}
+	m.pending.files += usage.Files
+	m.pending.bytes += dataBytes
+	return nil
+}
+
+// sweep evicts whatever could be run or included from among the files that an earlier restore has
+// set aside. An intruder may have put it there.
+func (m *merge) sweep(dir *mergeDir, name string, present *schema.Inode) error {
+	file := path.Join(dir.path, name)
+	if present.Type == schema.TypeDir && schema.CheckPath(file) == nil {
+		inner := dir.enter(file, present)
+		for name, child := range m.view.Children(present) {
+			if err := m.sweep(inner, name, child); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+
+	isProgram := present.Type == schema.TypeFile && present.Nlink == 1 && present.Mode&dataset.RunBits != 0
+	if strings.HasSuffix(name, dataset.AsideSuffix) && !isProgram {
+		return nil
+	}
+	return m.evict(dir, name, present)
+}
+
+// evictAll plans to empty a directory.
+func (m *merge) evictAll(dir *mergeDir, present *schema.Inode) error {
+	for name, child := range m.view.Children(present) {
+		if err := m.evict(dir, name, child); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // evict plans to set aside a file that the restored directory lacks.
@@ -323,9 +351,6 @@ func (m *merge) evict(dir *mergeDir, name string, present *schema.Inode) error {
 		}
 		return nil
 	}
-	if dir.path == dir.top && dataset.IsAsideDir(name, present) {
-		return nil
-	}
 
 	step := dataset.MergeStep{Name: []byte(name)}
 	if err := m.displace(dir, &step, present); err != nil {
@@ -335,15 +360,12 @@ func (m *merge) evict(dir *mergeDir, name string, present *schema.Inode) error {
 }
 
 // displace makes a step set a file aside. A directory is emptied first, because each of its files
-// must be made harmless, and go to its own owner.
+// must be made harmless, and go to its own keeper.
 func (m *merge) displace(dir *mergeDir, step *dataset.MergeStep, present *schema.Inode) error {
 	file := path.Join(dir.path, string(step.Name))
 	if present.Type == schema.TypeDir && schema.CheckPath(file) == nil {
-		inner := &mergeDir{path: file, top: dir.top, present: present.Ino}
-		for name, child := range m.view.Children(present) {
-			if err := m.evict(inner, name, child); err != nil {
-				return err
-			}
+		if err := m.evictAll(dir.enter(file, present), present); err != nil {
+			return err
 		}
 	}
 
@@ -357,6 +379,9 @@ func (m *merge) displace(dir *mergeDir, step *dataset.MergeStep, present *schema
 
 	aside := m.asideIn(dir)
 	ownersDir := aside.DirOf(present.UID)
+	if m.need != nil {
+		m.need.addAsideDir(dir.top, path.Dir(aside.PathOf(file, present.UID)))
+	}
 	if m.firstAsideDir == "" {
 		m.firstAsideDir = ownersDir
 	}
@@ -373,6 +398,7 @@ func (m *merge) displace(dir *mergeDir, step *dataset.MergeStep, present *schema
 func (m *merge) asideIn(dir *mergeDir) *dataset.Aside {
 	aside := m.aside
 	aside.Top = dir.top
+	aside.Keeper = dir.keeper
 	return &aside
 }
 
@@ -382,7 +408,7 @@ func (m *merge) describeAside() {
 		m.result.Kept = api.QuotePath(m.firstAsideDir)
 	}
 	if len(m.asideDirs) > 1 {
-		m.warnf("the files that were set aside are in %d directories named %s%s-*, one for each owner, "+
+		m.warnf("the files that were set aside are in %d directories named %s%s-*, one for each user, "+
 			"at the top of their export", len(m.asideDirs), dataset.AsidePrefix, m.aside.Date)
 	}
 	if unlisted := m.pathWarnings - maxMergeWarnings; unlisted > 0 {
@@ -408,50 +434,52 @@ func (m *merge) add(dir *mergeDir, step dataset.MergeStep) error {
 		if err := m.flush(); err != nil {
 			return err
 		}
-		m.pending = m.newCommand(dir)
+		m.pending = &pendingMerge{Merge: m.newCommand(dir), dir: dir}
 	}
 
 	m.pending.Steps = append(m.pending.Steps, step)
 	return nil
 }
 
-// resetAttributes gives a directory the attributes of the restored one.
-func (m *merge) resetAttributes(dir *mergeDir) (done bool, _ error) {
-	if err := m.flush(); err != nil {
-		return false, err
-	}
-	command := m.newCommand(dir)
-	command.Attributes = true
-	return m.apply(command)
-}
-
 // flush executes the pending command, if there is one.
 func (m *merge) flush() error {
-	command := m.pending
+	pending := m.pending
 	m.pending = nil
 
 	// After a failed read, a file that seems to be missing on one side may exist.
-	if err := m.view.Err(); err != nil || command == nil {
+	if err := m.view.Err(); err != nil || pending == nil {
 		return err
 	}
-	_, err := m.apply(command)
+
+	done, err := m.apply(pending.dir, pending.Merge)
+	if done {
+		m.result.Files += pending.files
+		m.result.Bytes += pending.bytes
+	}
 	return err
 }
 
 // apply executes a command. A conflict is no error, so that a user that keeps moving one directory
 // cannot hold up the others.
-func (m *merge) apply(command *dataset.Merge) (done bool, _ error) {
+func (m *merge) apply(dir *mergeDir, command *dataset.Merge) (done bool, _ error) {
+	if m.need != nil {
+		return true, nil
+	}
+
 	m.isPartial = true
 	err := m.jobs.command(m.ctx, dataset.Command{Merge: command})
 	if errors.Is(err, cause.Conflict) {
-		m.skip("%s: run the restore again", err.Error())
+		m.skip(dir, "%s: %s", err.Error(), repeatAdvice(m.result.FileSource))
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// skip records a path that cannot be restored.
-func (m *merge) skip(format, file string, args ...any) {
+// skip records that dir, or a path in it, cannot be restored.
+func (m *merge) skip(dir *mergeDir, format, file string, args ...any) {
+	for ; dir != nil; dir = dir.parent {
+		dir.unfinished = true
+	}
 	m.result.Skipped++
 	m.warnAbout(format, file, args...)
 }
@@ -476,6 +504,11 @@ func (m *merge) report() {
 
 	text := fmt.Sprintf("%d files restored, %d unchanged, %d set aside",
 		m.result.Files, m.result.Unchanged, m.result.SetAside)
-	m.progress.say("putting the files in place: " + text)
+	phase := "putting the files in place: "
+	if m.need != nil {
+		phase = "checking the quota: "
+		text = fmt.Sprintf("%d files compared", m.result.Files+m.result.Unchanged)
+	}
+	m.progress.say(phase + text)
 	m.progress.status.Store(&api.RestoreStatus{Export: m.at.dataset, Progress: text})
 }

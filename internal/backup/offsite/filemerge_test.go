@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -148,6 +149,15 @@ func mustRestore(t *testing.T, jobs *Jobs, request api.FileRestoreRequest) api.R
 	return result
 }
 
+// wantSkipped expects an incomplete restore, with a warning that contains a text.
+func wantSkipped(t *testing.T, jobs *Jobs, request api.FileRestoreRequest, text string) {
+	t.Helper()
+	result, err := filesOf(jobs).RestoreFile(t.Context(), request, quiet)
+	if err != nil || result.Err() == nil || !strings.Contains(fmt.Sprint(result.Warnings), text) {
+		t.Errorf("%+v: got %+v, %v; want a path skipped with %q", request, result, err, text)
+	}
+}
+
 var (
 	goodSite = tree{
 		".": "755 7 /", "same": "644 7 same", "index.php": "644 7 good", "gone": "644 7 gone",
@@ -250,8 +260,19 @@ func TestRestoreInPlaceAgainstTraps(t *testing.T) {
 		wantTree(t, "only missing files", vol.treeAt("/a/d"), present)
 
 		request.Only = api.OnlyChanged
+		wantSkipped(t, jobs, request, "--replace")
+		want := maps.Clone(present)
+		want["link"], want["link/secret"] = former["link"], former["link/secret"]
+		wantTree(t, "changed files", vol.treeAt("/a/d"), want)
+
+		request.Only = ""
+		request.Replace = true
+		mounted := vol.InodeAt("/a/d/ann")
 		mustRestore(t, jobs, request)
-		wantTree(t, "changed files", vol.treeAt("/a/d"), former)
+		wantTree(t, "all files", vol.treeAt("/a/d"), former)
+		if got := vol.InodeAt("/a/d/ann"); got != mounted {
+			t.Errorf("a directory of another owner has inode %d, want still %d", got, mounted)
+		}
 		wantTree(t, "set aside", vol.setAside(), tree{
 			"d/ann/bait~": "644 666 bait", "d/link~": "777 666 @ann", "d/own/secret~": "644 8 secret",
 		})
@@ -278,6 +299,199 @@ func TestRestoreInPlaceWhileSwapped(t *testing.T) {
 			wantTree(t, "the export", vol.treeAt("/a"), tree{
 				".": "755 0 /", "d": "777 0 /", "d/ann": trap["."], "d/other": former["other"],
 			})
+		})
+	}
+}
+
+// whenFrozen returns a reporter of progress that calls change once a merge has taken its view.
+func whenFrozen(change func()) func(string) {
+	once := sync.OnceFunc(change)
+	return func(progress string) {
+		if strings.HasPrefix(progress, "putting") {
+			once()
+		}
+	}
+}
+
+// TestRestoreInPlaceWhileFilled has user 666 add a file after the restore has looked.
+func TestRestoreInPlaceWhileFilled(t *testing.T) {
+	former := tree{".": "777 0 /", "ann": "755 7 /", "ann/f": "644 7 good"}
+	for _, tc := range []struct{ dir, late string }{
+		{"755 7 /", "f"},      // takes a missing name
+		{"777 666 /", "evil"}, // would get into the victim's directory
+		{"700 7 /", "secret"}, // would be opened
+	} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			vol, jobs := newSite(t, former, tree{".": "777 0 /", "ann": tc.dir})
+			fill := whenFrozen(func() { vol.grow("/a/d/ann/"+tc.late, tree{".": "644 666 late"}) })
+
+			request := api.FileRestoreRequest{Path: "/a/d", FileSource: source, Replace: true}
+			result, err := filesOf(jobs).RestoreFile(t.Context(), request, fill)
+			if got := vol.treeAt("/a/d")["ann"]; err != nil || result.Skipped != 1 || got != tc.dir {
+				t.Errorf("%+v: got %+v, %v and the directory %q; want it skipped and as it was", tc, result, err, got)
+			}
+			if tc.late != "secret" && !strings.Contains(fmt.Sprint(result.Warnings), sourceFlags(result.FileSource)) {
+				t.Errorf("%+v: got the warnings %q, want the source for a repetition", tc, result.Warnings)
+			}
+
+			mustRestore(t, jobs, request)
+			wantTree(t, "after a repetition", vol.treeAt("/a/d"), former)
+		})
+	}
+}
+
+// TestRestoreInPlaceKeepsNewerFilesClosed has a directory that was closed before it got a secret.
+func TestRestoreInPlaceKeepsNewerFilesClosed(t *testing.T) {
+	former := tree{".": "755 7 /", "f": "644 7 good", "sub": "755 7 /"}
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		present := tree{".": "700 7 /", "f": "644 7 bad", "sub": "755 7 /", "sub/secret": "644 7 secret"}
+		vol, jobs := newSite(t, former, present)
+		wantSkipped(t, jobs, api.FileRestoreRequest{Path: "/a", FileSource: source, Only: api.OnlyChanged}, "0755")
+		present["f"] = former["f"]
+		wantTree(t, "changed files", vol.treeAt("/a/d"), present)
+
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a", FileSource: source, Replace: true})
+		wantTree(t, "all files", vol.treeAt("/a/d"), former)
+	})
+}
+
+// TestRestoreInPlaceNeverExposes cancels a restore during each entry in turn. The directory has
+// been given to user 8, and neither owner may get the other's file.
+func TestRestoreInPlaceNeverExposes(t *testing.T) {
+	former := tree{".": "700 7 /", "old": "755 7 /"}
+	synctest.Test(t, func(t *testing.T) {
+		for entries, finished := 0, false; !finished; entries++ {
+			vol := newTestVolume(t, "/a")
+			vol.grow("/a/d", former)
+			vol.takeSnapshot("s", "/a")
+			vol.destroy("/a/d/old")
+			vol.grow("/a/d/new", tree{".": "644 8 new"})
+			vol.chown("/a/d", 8)
+			jobs, stop := vol.lead()
+
+			request := api.FileRestoreRequest{Path: "/a/d", Only: api.OnlyChanged}
+			wantSkipped(t, jobs, request, "newer files")
+			request = api.FileRestoreRequest{Path: "/a/d", Replace: true}
+
+			vol.commit = time.Second
+			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(entries)*vol.commit+vol.commit/2)
+			_, err := filesOf(jobs).RestoreFile(ctx, request, quiet)
+			cancel()
+			finished = err == nil
+			time.Sleep(2 * vol.commit)
+
+			got := vol.treeAt("/a/d")
+			if (got["."] == "700 7 /" && got["new"] != "") || (got["."] == "700 8 /" && got["old"] != "") {
+				t.Errorf("during entry %d: got %q", entries, got)
+			}
+			mustRestore(t, jobs, request)
+			wantTree(t, fmt.Sprint("after entry ", entries), vol.treeAt("/a/d"), former)
+			stop()
+		}
+	})
+}
+
+// chown gives a directory with mode 0700 to another user.
+func (v *testVolume) chown(dir string, owner uint32) {
+	v.receive("/model", inodeChange(2, snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700, UID: owner}),
+		linkChange(schema.RootID, "d", 2))
+	v.do(dataset.Command{Merge: &dataset.Merge{
+		Path: []byte(dir), Dir: v.InodeAt(dir), Scratch: "/model", From: v.InodeAt("/model/d"),
+		Attributes: true, Aside: dataset.Aside{Top: dir},
+	}})
+	v.destroy("/model")
+}
+
+// TestRestoreInPlaceGivesNoOneNewAccess has files of user 9 in directories that are closed to it.
+func TestRestoreInPlaceGivesNoOneNewAccess(t *testing.T) {
+	site := func(content string) tree {
+		file := "664 9 " + content
+		return tree{
+			".": "711 0 /", "open": file, "team": "2770 7 /", "team/sub": "755 9 /", "team/sub/pay": file,
+			"team/own": "700 9 /", "team/own/f": file,
+		}
+	}
+	keepers := map[string]string{"d/open~": "700 9 /", "d/team/sub/pay~": "700 7 /", "d/team/own/f~": "700 0 /"}
+
+	for top, count := range map[string]int{"/a": 3, "/a/d/team/sub/pay": 1} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			vol, jobs := newSite(t, site("then"), site("now"))
+			result := mustRestore(t, jobs, api.FileRestoreRequest{Path: top, FileSource: source, Replace: true})
+
+			found := 0
+			all := vol.treeAt("/a")
+			for name := range all {
+				dir := asideDirPattern.FindString(name)
+				if want, isFile := keepers[strings.TrimPrefix(name, dir+"/")]; isFile {
+					found++
+					if all[dir] != want {
+						t.Errorf("%s is in a directory %q, want %q", name, all[dir], want)
+					}
+				}
+			}
+			if found != count || vol.InodeAt(result.Kept) == 0 {
+				t.Errorf("got %d files set aside, and the path %s; want %d, and one that exists",
+					found, result.Kept, count)
+			}
+		})
+	}
+}
+
+// TestRestoreInPlaceSparesNoHidingPlace has an intruder imitate what a restore sets aside.
+func TestRestoreInPlaceSparesNoHidingPlace(t *testing.T) {
+	const imitation = ".replaced-2000-01-01-0123456789abcdef"
+	forEachSource(t, func(t *testing.T, source api.FileSource) {
+		vol, jobs := newSite(t, goodSite, goodSite)
+		hideout := tree{".": "700 9 /", "sub": "700 9 /", "sub/x.php": "644 9 x", "y~": "755 9 y", "z~": "644 9 z"}
+		vol.grow("/a/.replaced-x", hideout)
+		vol.grow("/a/"+imitation, hideout)
+
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a", FileSource: source, Replace: true})
+		wantTree(t, "set aside", vol.setAside(), tree{
+			".replaced-x/sub/x.php~": "644 9 x", ".replaced-x/y~~": "644 9 y", ".replaced-x/z~~": "644 9 z",
+			imitation + "/sub/x.php~": "644 9 x", imitation + "/y~~": "644 9 y", "z~": "644 9 z",
+		})
+	})
+}
+
+// TestRestoreInPlaceGuessesNoSource has a snapshot that has followed a deletion.
+func TestRestoreInPlaceGuessesNoSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol, jobs := newSite(t, goodSite, goodSite)
+		vol.destroy("/a/d/lost")
+		vol.takeSnapshot("later", "/a")
+
+		for _, request := range []api.FileRestoreRequest{{Only: api.OnlyMissing}, {Replace: true, DryRun: true}} {
+			request.Path = "/a/d"
+			wantNoRestore(t, jobs, request, cause.Conflict, "--snapshot later (2000-01-01 00:00 UTC), --")
+		}
+		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a/d/lost", Only: api.OnlyMissing})
+		wantTree(t, "the directory", vol.treeAt("/a/d"), goodSite)
+	})
+}
+
+// TestRestoreInPlaceFitsOrChangesNothing raises the quota until the restore succeeds.
+func TestRestoreInPlaceFitsOrChangesNothing(t *testing.T) {
+	for _, step := range []exportfs.Usage{{Files: 1}, {Bytes: 512}} {
+		forEachSource(t, func(t *testing.T, source api.FileSource) {
+			vol, jobs := newSite(t, goodSite, hackedSite)
+			before := vol.treeAt("/a")
+			info, err := vol.Dataset("/a")
+			check(t, err)
+			limit := exportfs.Usage{
+				Files: info.Usage.Files * min(step.Files, 1), Bytes: info.Usage.Bytes * min(step.Bytes, 1),
+			}
+
+			request := api.FileRestoreRequest{Path: "/a/d", FileSource: source, Replace: true}
+			for ; !t.Failed(); limit = limit.Plus(step) {
+				vol.setExports(schema.ExportSpec{Path: "/a", Quota: exportfs.Quota{Total: limit}})
+				if _, err := filesOf(jobs).RestoreFile(t.Context(), request, quiet); !errors.Is(err, cause.NoSpace) {
+					check(t, err)
+					break
+				}
+				wantTree(t, fmt.Sprintf("with the quota %+v", limit), vol.treeAt("/a"), before)
+			}
+			wantTree(t, "the directory", vol.treeAt("/a/d"), goodSite)
 		})
 	}
 }
@@ -423,6 +637,41 @@ func TestReplaceBeforeUpgradeIsFinal(t *testing.T) {
 	})
 }
 
+func TestTrackerKeepsRestoresApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		jobs, _ := newTestVolume(t, "/a").lead()
+		restores, err := jobs.restoreTracker()
+		check(t, err)
+		start := func(request api.FileRestoreRequest) error {
+			hang := func(ctx context.Context, self *trackedRestore, _ func(string)) (api.RestoredFile, error) {
+				restores.noteMerge(self, api.FileSource{Snapshot: "first"})
+				<-ctx.Done()
+				return api.RestoredFile{}, ctx.Err()
+			}
+			ctx, leave := context.WithTimeout(t.Context(), time.Minute)
+			defer leave()
+			_, err := track(ctx, restores, api.Restore{Volume: "v", Kind: api.RestoreOfFile}, request, hang)
+			return err
+		}
+
+		_ = start(api.FileRestoreRequest{Path: "/a/d"})
+		id := restores.list("v")[0].ID
+		for file, overlaps := range map[string]bool{"/a": true, "/a/d": true, "/a/d/f": true, "/a/dd": false} {
+			err := start(api.FileRestoreRequest{Path: file, Replace: true})
+			if refused := errors.Is(err, cause.Conflict) && strings.Contains(err.Error(), id); refused != overlaps {
+				t.Errorf("%s: got %v, want a refusal: %v", file, err, overlaps)
+			}
+		}
+
+		if ended, err := restores.cancel(t.Context(), id); !strings.Contains(ended.Error, "--snapshot first") {
+			t.Errorf("got %+v, %v; want the source for a repetition", ended, err)
+		}
+		if err := start(api.FileRestoreRequest{Path: "/a/d/f"}); errors.Is(err, cause.Conflict) {
+			t.Errorf("after the first has ended: got %v", err)
+		}
+	})
+}
+
 // TestTrackerAcrossLeaders has a restore that has begun to merge when the leadership ends.
 func TestTrackerAcrossLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -458,9 +707,13 @@ func TestTrackerAcrossLeaders(t *testing.T) {
 		if all := restores.list("v"); len(all) != 1 || all[0].State != api.RestoreFailed {
 			t.Errorf("the next leader has %+v, want one failed restore", all)
 		}
-		for _, want := range []api.FileSource{source, {}} {
+		for i, want := range []api.FileSource{source, source, {}} {
 			finish := func(_ context.Context, self *trackedRestore, _ func(string)) (api.RestoredFile, error) {
-				return api.RestoredFile{FileSource: self.Merged, BackupLosses: api.BackupLosses{Complete: true}}, nil
+				result := api.RestoredFile{FileSource: self.Merged, BackupLosses: api.BackupLosses{Complete: true}}
+				if i == 0 {
+					result.Skipped = 1
+				}
+				return result, nil
 			}
 			if got, err := track(t.Context(), restores, record, "request", finish); got.FileSource != want {
 				t.Errorf("a repetition: got the source %+v, %v; want %+v", got.FileSource, err, want)

@@ -81,7 +81,7 @@ func (js fileJobs) RestoreFile(
 		err = cause.Errorf(cause.Unavailable, "the volume's leader has changed, so it is not known whether %q was "+
 			"restored: list its directory before you repeat the command", restore.at.path)
 	case err != nil && restore.isPartial:
-		err = restore.errPartial(err)
+		err = partialError{restore.errPartial(err)}
 	case errors.Is(err, cause.Unavailable):
 		err = ErrInterrupted
 	}
@@ -100,9 +100,31 @@ func checkPlacement(request *api.FileRestoreRequest) error {
 	return nil
 }
 
+// partialError is the failure of a restore that may have changed some of the files.
+type partialError struct{ error }
+
+func (e partialError) Unwrap() error { return e.error }
+
+// sourceFlags returns the flags that select a snapshot or a backup.
+func sourceFlags(source api.FileSource) string {
+	if source.Snapshot != "" {
+		return "--snapshot " + source.Snapshot
+	}
+	return fmt.Sprintf("--job %s --backup %s", source.Job, source.Backup)
+}
+
+// repeatAdvice says how to finish a restore. It names the source of one that has begun to merge,
+// because a newer snapshot would show the half-restored files.
+func repeatAdvice(merged api.FileSource) string {
+	if merged == (api.FileSource{}) {
+		return "run it again to finish it"
+	}
+	return "run it again with " + sourceFlags(merged) + " to finish it"
+}
+
 // errPartial returns the error for a merge that has stopped halfway.
 func (r *fileRestore) errPartial(err error) error {
-	outcome := fmt.Sprintf("%q may be restored in part: run the restore again to finish it", r.at.path)
+	outcome := fmt.Sprintf("%q may be restored in part: %s", r.at.path, repeatAdvice(r.result.FileSource))
 	if r.result.Kept != "" {
 		outcome += fmt.Sprintf(". What it has displaced is in %q", api.UnquotePath(r.result.Kept))
 	}
@@ -124,7 +146,7 @@ func (r *fileRestore) run(ctx context.Context, say func(string)) (err error) {
 
 	source := &r.result.FileSource
 	if source.Snapshot == "" && source.Backup == "" {
-		*source, err = r.jobs.chooseVersion(ctx, r.at, source.Job)
+		*source, err = r.jobs.chooseVersion(ctx, r.at, source.Job, r.request.Replace || r.request.Only != "")
 		if err != nil {
 			return err
 		}
@@ -268,7 +290,7 @@ func (r *fileRestore) execute(
 }
 
 // checkQuota refuses at once what is certain not to fit. The graft makes the exact check. A merge
-// needs room only for the files that differ, and checks each.
+// needs room only for the files that differ, and adds those up first.
 func (r *fileRestore) checkQuota() error {
 	info, err := r.jobs.Volume.Dataset(r.at.dataset)
 	if err != nil {

@@ -3,6 +3,7 @@ package offsite
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"sync"
@@ -108,23 +109,26 @@ func (f fileRoutes) restoreAndNote(
 	ctx context.Context, r *runner, files fileJobs, request api.FileRestoreRequest, say func(string),
 ) (api.RestoredFile, error) {
 	result, err := files.RestoreFile(ctx, request, say)
-	if err != nil {
+	if _, isPartial := errors.AsType[partialError](err); err != nil && !isPartial {
 		return result, Classify(err)
 	}
 
 	// The commands have made the records in the audit log.
 	if export := r.replica.Spec().ExportOf(api.UnquotePath(request.Path)); export != nil {
 		text := fmt.Sprintf("files in %s were restored from %s", export.Path, result.Title())
+		if err != nil || result.Skipped > 0 {
+			text = fmt.Sprintf("files in %s were restored in part from %s", export.Path, result.Title())
+		}
 		if !result.Complete {
 			text += ", which is damaged"
 		}
 		r.noteEvent(ctx, text)
 
-		if result.Files > 1 {
+		if err == nil && result.Files > 1 {
 			files.awaitCounted(ctx, export.Path)
 		}
 	}
-	return result, nil
+	return result, Classify(err)
 }
 
 // whileLeading calls read with a context that ends with the leadership.

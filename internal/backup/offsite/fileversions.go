@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -138,6 +139,34 @@ func (h *history) newestOther() *sighting {
 	return lists.Find(h.sightings, func(seen *sighting) bool { return !seen.Same })
 }
 
+// moments returns the sightings without those that were taken together with an earlier one in the
+// list, as a backup is with its own snapshot.
+func (h *history) moments() (distinct []sighting) {
+	listed := map[uint64]bool{}
+	for _, seen := range h.sightings {
+		if seen.index == 0 || !listed[seen.index] {
+			listed[seen.index] = true
+			distinct = append(distinct, seen)
+		}
+	}
+	return distinct
+}
+
+// errChoose returns the error that asks for one of the candidates for a directory.
+func errChoose(dir string, candidates []sighting, zone *time.Location) error {
+	const maxListed = 8
+
+	var listed []string
+	for _, seen := range candidates[:min(len(candidates), maxListed)] {
+		listed = append(listed,
+			fmt.Sprintf("%s (%s)", sourceFlags(seen.FileSource), seen.Time.In(zone).Format("2006-01-02 15:04 MST")))
+	}
+	return conflict("%q has several earlier versions, and the newest may already lack what was lost, so nothing "+
+		"was changed: add the last one from before the loss, such as %s. `holdfast export file versions` lists all, "+
+		"and `holdfast export file list --deleted` shows the last snapshot that has a deleted file",
+		dir, strings.Join(listed, ", "))
+}
+
 // searchSnapshots returns the history of a path in the volume.
 func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history, error) {
 	found := &history{at: at, contentIDs: map[versionID]versionID{}, warnings: []string{}}
@@ -259,7 +288,12 @@ func (js fileJobs) FileVersions(ctx context.Context, options api.FileVersionOpti
 
 // chooseVersion returns the newest version that differs from the current file. If onlyJob is set,
 // it must be in that job's backups.
-func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob string) (none api.FileSource, _ error) {
+//
+// It does not guess for a directory that is restored in place. Any version of a directory in use
+// differs from the present one, and only the user knows which still has the files that matter.
+func (js fileJobs) chooseVersion(
+	ctx context.Context, at *location, onlyJob string, inPlace bool,
+) (none api.FileSource, _ error) {
 	past, err := js.searchSnapshots(ctx, at)
 	if err != nil {
 		return none, err
@@ -271,13 +305,14 @@ func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob stri
 		past.sightings = nil
 	}
 
-	mayBeNewer := func(taken moment) bool {
+	mustBeUnique := inPlace && past.current != nil && past.current.Kind == api.FileDirectory
+	wanted := func(taken moment) bool {
 		best := past.newestOther()
-		return best == nil || taken.after(best.moment)
+		return best == nil || taken.after(best.moment) || (mustBeUnique && len(past.moments()) < 2)
 	}
 	for _, job := range js.Spec().Backups {
 		if onlyJob == "" || job.Name == onlyJob {
-			js.searchBackups(ctx, past, job.Name, mayBeNewer)
+			js.searchBackups(ctx, past, job.Name, wanted)
 		}
 	}
 
@@ -286,6 +321,8 @@ func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob stri
 	case len(past.warnings) > 0:
 		return none, conflict("%s. The newest version is therefore unknown: specify one of the snapshots or backups "+
 			"that `holdfast export file versions` lists", past.warnings[0])
+	case mustBeUnique && len(past.moments()) > 1:
+		return none, errChoose(at.path, past.moments(), js.zone())
 	case best != nil:
 		return best.FileSource, nil
 	case len(past.sightings) > 0:

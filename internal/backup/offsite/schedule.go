@@ -52,7 +52,7 @@ func untilDue(spec *config.Backup, newest, now time.Time, zone *time.Location) t
 // retain returns the IDs of the backups to keep. all is in the order of creation. It counts backups
 // rather than measuring their age, so that neither a wrong clock nor a long outage makes them
 // expire.
-func retain(all []repository.Backup, retention config.Retention, zone *time.Location) map[string]bool {
+func retain(all []repository.Backup, retention config.Retention) map[string]bool {
 	keep := map[string]bool{}
 	for _, backup := range all[max(len(all)-int(retention.Last), 0):] {
 		keep[backup.ID] = true
@@ -63,15 +63,25 @@ func retain(all []repository.Backup, retention config.Retention, zone *time.Loca
 			// Each of the last count periods that have a backup keeps its newest.
 			seen := map[int64]bool{}
 			for i := len(all) - 1; i >= 0 && len(seen) < int(count); i-- {
-				start := calendar.Period(period).Containing(times[i], zone).Start.Unix()
-				if !seen[start] {
-					seen[start] = true
+				key := periodKey(calendar.Period(period), times[i], calendar.Zone(all[i].Zone))
+				if !seen[key] {
+					seen[key] = true
 					keep[all[i].ID] = true
 				}
 			}
 		}
 	}
 	return keep
+}
+
+// periodKey identifies the period of a backup. zone is the one in which it was made: in another,
+// the one backup that is left of a month could fall into the next month, and expire.
+func periodKey(period calendar.Period, taken time.Time, zone *time.Location) int64 {
+	span := period.Containing(taken, zone)
+	if period <= calendar.Hour {
+		return span.Start.Unix() // the labels repeat when the clocks are set back
+	}
+	return span.Label.Unix()
 }
 
 // plausibleTimes returns three lists with a time for each backup, which are equal unless a time

@@ -70,11 +70,11 @@ func TestRetain(t *testing.T) {
 		for i, text := range tc.times {
 			taken, err := time.Parse("2006-01-02 15:04", "2027-"+text)
 			check(t, err)
-			all = append(all, repository.Backup{ID: fmt.Sprint(i), Time: taken})
+			all = append(all, repository.Backup{ID: fmt.Sprint(i), Time: taken, Zone: tc.zone})
 		}
 
 		var got []int
-		keep := retain(all, tc.keep, calendar.Zone(tc.zone))
+		keep := retain(all, tc.keep)
 		for i := range all {
 			if keep[all[i].ID] {
 				got = append(got, i)
@@ -84,6 +84,28 @@ func TestRetain(t *testing.T) {
 			t.Errorf("%s: keeps %v, want %v", tc.name, got, tc.want)
 		}
 	}
+}
+
+// TestChangeOfZoneKeepsHistory has a job that runs in the last hour of each day in UTC, which is
+// the first of the next day in the new zone.
+func TestChangeOfZoneKeepsHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		vol := newTestVolume(t, "/a")
+		job := vol.addJob()
+		job.At = "23:00"
+		job.Keep = config.Retention{Last: 1, Monthly: 12}
+		_, stop := vol.lead()
+		time.Sleep(33 * oneDay)
+		stop()
+
+		vol.zone = "Europe/Berlin"
+		jobs, _ := vol.lead()
+		time.Sleep(2 * oneDay)
+		want := []string{"2000-01-31T23:00:00Z", "2000-02-04T22:00:00Z"}
+		if got := names(t, jobs); !slices.Equal(got, want) {
+			t.Errorf("got the backups %v, want %v", got, want)
+		}
+	})
 }
 
 func TestJobFollowsZoneAndMajority(t *testing.T) {

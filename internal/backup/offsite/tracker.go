@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 )
 
 const (
@@ -47,6 +48,7 @@ var errCanceled = errors.New("the restore was canceled")
 //   - It is saved before it begins and after it ends. One that a new leader finds running has thus
 //     been interrupted.
 //   - A request that is equal to that of a running restore joins it.
+//   - No two running restores put files at the same path, because each would miss the other's work.
 type tracker struct {
 	// spawn calls work in a goroutine, with a context that ends with the owner. It returns false
 	// instead if that has ended.
@@ -71,6 +73,8 @@ type trackedRestore struct {
 	// repetition uses this source, because a newer snapshot would show the half-restored files.
 	Merged api.FileSource `json:"merged,omitzero"`
 
+	// place is the path at and below which a restore of files puts them, unless it makes a copy.
+	place       string
 	interrupted bool // by the end of the former leadership, which no event has reported yet
 	callers     int  // that are waiting for the outcome
 
@@ -101,7 +105,11 @@ func track[T any](ctx context.Context, t *tracker, record api.Restore, request a
 	erased := func(ctx context.Context, self *trackedRestore, say func(string)) (any, error) {
 		return work(ctx, self, say)
 	}
-	restore, ended, err := t.join(ctx, record, digest(record.Volume, record.Kind, string(encoded)), erased)
+	var place string
+	if files, ok := request.(api.FileRestoreRequest); ok && !files.Beside {
+		place = api.UnquotePath(files.Path)
+	}
+	restore, ended, err := t.join(ctx, record, digest(record.Volume, record.Kind, string(encoded)), place, erased)
 	if err != nil {
 		return none, err
 	}
@@ -133,7 +141,7 @@ func (t *tracker) recordOf(restore *trackedRestore) (record api.Restore) {
 
 // join returns the running restore with a request's digest, which it starts if there is none.
 func (t *tracker) join(
-	ctx context.Context, record api.Restore, request string, work restoreFunc[any],
+	ctx context.Context, record api.Restore, request, place string, work restoreFunc[any],
 ) (*trackedRestore, *outcome, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -152,6 +160,10 @@ func (t *tracker) join(
 			merged = other.Merged
 		}
 	}
+	if other := t.overlapping(place); other != nil {
+		return nil, nil, conflict("restore %[1]s is still putting back %[2]q: wait for it with `holdfast export file "+
+			"restores %[3]s %[1]s`, or add --cancel to that to stop it", other.ID, other.place, other.Volume)
+	}
 	if running >= maxRunningRestores {
 		return nil, nil, conflict("%d restores are running: wait for one of them, or cancel it", running)
 	}
@@ -163,7 +175,7 @@ func (t *tracker) join(
 	record.Path = abridge.Text(record.Path, maxRecordText)
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	restore := &trackedRestore{
-		Restore: record, Request: request, Merged: merged, callers: 1,
+		Restore: record, Request: request, Merged: merged, place: place, callers: 1,
 		stop: stop, done: make(chan struct{}), outcome: new(outcome),
 	}
 
@@ -184,6 +196,21 @@ func (t *tracker) join(
 	return restore, restore.outcome, nil
 }
 
+// overlapping returns a running restore whose place contains another or lies in it, or nil. t.mu
+// must be held.
+func (t *tracker) overlapping(place string) *trackedRestore {
+	if schema.CheckPath(place) != nil {
+		return nil
+	}
+	for _, other := range t.all {
+		isPlacing := other.State == api.RestoreRunning && other.place != ""
+		if isPlacing && (contains(other.place, place) || contains(place, other.place)) {
+			return other
+		}
+	}
+	return nil
+}
+
 // run does the work of a restore, and records its outcome.
 func (t *tracker) run(ctx context.Context, restore *trackedRestore, work restoreFunc[any]) {
 	defer close(restore.done)
@@ -198,7 +225,7 @@ func (t *tracker) run(ctx context.Context, restore *trackedRestore, work restore
 	ended.result, ended.err = work(ctx, restore, say)
 	canceled := ended.err != nil && errors.Is(context.Cause(ctx), errCanceled)
 	if canceled {
-		ended.err = conflict("%v. %s", errCanceled, cancelAdvice[restore.Kind])
+		t.withLock(func() { ended.err = conflict("%v. %s", errCanceled, restore.cancelAdvice()) })
 	}
 
 	var unseen bool
@@ -214,12 +241,16 @@ func (t *tracker) run(ctx context.Context, restore *trackedRestore, work restore
 	}
 }
 
-// cancelAdvice says what a canceled restore of each kind leaves behind.
-var cancelAdvice = map[string]string{
-	api.RestoreOfFile: "Each file is either restored or as it was, and running it again finishes it",
-	api.RestoreOfBackup: "An export that it was filling stays unavailable: run it again, " +
-		"or discard that with `holdfast export remove --delete-data`",
-	api.RestoreOfVolume: "The volume was not created",
+// cancelAdvice says what a canceled restore leaves behind.
+func (r *trackedRestore) cancelAdvice() string {
+	switch r.Kind {
+	case api.RestoreOfBackup:
+		return "An export that it was filling stays unavailable: run it again, " +
+			"or discard that with `holdfast export remove --delete-data`"
+	case api.RestoreOfVolume:
+		return "The volume was not created"
+	}
+	return "Each file is either restored or as it was: " + repeatAdvice(r.Merged)
 }
 
 // end puts an outcome into the record, shortened to what a record may hold.
@@ -265,8 +296,8 @@ func (r *trackedRestore) end(ended *outcome, canceled bool) {
 		r.State = api.RestoreCanceled
 	}
 
-	// If this restore has reached its end, or its source is gone, the next one chooses anew.
-	if ended.err == nil || errors.Is(ended.err, cause.NotFound) {
+	// If this restore has done its whole job, or its source is gone, the next one chooses anew.
+	if problem == nil || errors.Is(ended.err, cause.NotFound) {
 		r.Merged = api.FileSource{}
 	}
 }
@@ -392,7 +423,7 @@ func (js *Jobs) restoreTracker() (*tracker, error) {
 	for _, restore := range loaded.all {
 		if restore.State == api.RestoreRunning {
 			restore.State = api.RestoreFailed
-			restore.Error = "the volume's leader changed while it was running: run it again to finish it"
+			restore.Error = "the volume's leader changed while it was running: " + repeatAdvice(restore.Merged)
 			restore.Progress = ""
 			restore.interrupted = true
 		}

@@ -383,6 +383,9 @@ type Backup struct {
 	Name string    `json:"name"`
 	ID   string    `json:"id"`
 	Time time.Time `json:"time"`
+	// Zone is the time zone in which a job made it, from clusterversion.OrderedBackups on. Empty
+	// means UTC.
+	Zone string `json:"zone,omitempty"`
 	// Files and Bytes are the usage of its exports. AddedBytes is what it added to the repository.
 	Files      uint64 `json:"files"`
 	Bytes      uint64 `json:"bytes"`

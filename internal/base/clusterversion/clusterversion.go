@@ -180,6 +180,8 @@ const FormerNodeEvents = release12
 const SharedDatasets = release12
 
 // OrderedBackups records in a backup where its snapshots stand in the volume's log.
+// OrderedBackups records in a backup where its snapshots stand in the volume's log, and its time
+// zone.
 const OrderedBackups = release12
 
 // RestoresInPlace lets a restore merge files into existing directories, and keeps the records of

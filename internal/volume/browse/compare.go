@@ -29,6 +29,12 @@ func (v *View) Inode(path string) *schema.Inode {
 	return inode
 }
 
+// InodeByNumber returns a file, or nil.
+func (v *View) InodeByNumber(ino schema.Ino) *schema.Inode {
+	inode, _ := v.tx.Newest(ino) // the transaction keeps the error
+	return inode
+}
+
 // Child returns the file that has a name in a directory, or nil.
 func (v *View) Child(dir *schema.Inode, name string) *schema.Inode {
 	_, entry, found, _ := v.tx.Dirents.Find(dir.Ino, name) // the transaction keeps the errors

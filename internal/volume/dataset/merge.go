@@ -1,9 +1,11 @@
 package dataset
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -19,7 +21,7 @@ import (
 // clusterversion.RestoresInPlace. Its invariants are:
 //
 //   - It changes no directory but Dir, and only while that is at Path. It follows no symbolic link.
-//   - It deletes no file. What loses its name goes to a directory that only its owner can enter.
+//   - It deletes no file. What loses its name goes to a directory that only one user can enter.
 //   - It can be repeated, and a step that is done then does nothing. After a refusal, some steps
 //     may be done.
 type Merge struct {
@@ -29,9 +31,13 @@ type Merge struct {
 	Scratch string     `json:"scratch,omitzero"`
 	From    schema.Ino `json:"from,omitzero"`
 	// Attributes gives Dir the owner, mode, ACLs and extended attributes of From, before any step.
-	Attributes bool        `json:"attributes,omitzero"`
-	Steps      []MergeStep `json:"steps,omitzero"`
-	Aside      Aside       `json:"aside,omitzero"`
+	Attributes bool `json:"attributes,omitzero"`
+	// IfEmpty refuses the command if Dir has an entry.
+	IfEmpty bool `json:"ifEmpty,omitzero"`
+	// Close leaves Dir open only to a user that owns both it and From, before any step.
+	Close bool        `json:"close,omitzero"`
+	Steps []MergeStep `json:"steps,omitzero"`
+	Aside Aside       `json:"aside,omitzero"`
 	// Source names the snapshot or the backup, for the audit log.
 	Source string `json:"source,omitzero"`
 }
@@ -43,7 +49,7 @@ type MergeStep struct {
 	// aside, if that still has the name.
 	Entry   []byte     `json:"entry,omitzero"`
 	Present schema.Ino `json:"present,omitzero"`
-	// Replace sets aside whatever has the name. Otherwise a name that is taken is left alone.
+	// Replace sets aside whatever has the name. Otherwise a name that is taken is a conflict.
 	Replace bool `json:"replace,omitzero"`
 	// Twin, if not 0, is a file that is equal to Entry and was a hard link to it. It gets the name
 	// instead, if it can.
@@ -60,6 +66,8 @@ type Aside struct {
 	Date string `json:"date,omitzero"`
 	// Secret is random, so that the directories' names cannot be guessed.
 	Secret string `json:"secret,omitzero"`
+	// Keeper, if set, gets the files whose owners may be unable to reach them: all but root's.
+	Keeper *uint32 `json:"keeper,omitzero"`
 }
 
 const (
@@ -80,8 +88,18 @@ func (a *Aside) dirName(owner uint32, attempt int) string {
 	return fmt.Sprintf("%s%s-%.8x", AsidePrefix, a.Date, sha256.Sum256(fmt.Append(nil, a.Secret, owner, attempt)))
 }
 
-// DirOf returns the path of an owner's directory.
-func (a *Aside) DirOf(owner uint32) string { return path.Join(a.Top, a.dirName(owner, 0 /* attempt */)) }
+// keeperOf returns the user that gets an owner's files.
+func (a *Aside) keeperOf(owner uint32) uint32 {
+	if a.Keeper != nil && owner != 0 {
+		return *a.Keeper
+	}
+	return owner
+}
+
+// DirOf returns the path of the directory for an owner's files.
+func (a *Aside) DirOf(owner uint32) string {
+	return path.Join(a.Top, a.dirName(a.keeperOf(owner), 0 /* attempt */))
+}
 
 // PathOf returns where a file that is no directory is kept, unless that path is taken.
 func (a *Aside) PathOf(file string, owner uint32) string {
@@ -89,9 +107,12 @@ func (a *Aside) PathOf(file string, owner uint32) string {
 	return path.Join(a.DirOf(owner), dir, asideName(name, 0 /* attempt */, AsideSuffix))
 }
 
-// IsAsideDir reports whether an entry at the top of an export has what a restore has set aside.
+var asideDirName = regexp.MustCompile(`^` + regexp.QuoteMeta(AsidePrefix) + `\d{4}-\d\d-\d\d-[0-9a-f]{16}$`)
+
+// IsAsideDir reports whether an entry at the top of an export looks like a directory of Aside. Any
+// user can make one, or add to their own.
 func IsAsideDir(name string, inode *schema.Inode) bool {
-	return strings.HasPrefix(name, AsidePrefix) && isPrivateDir(inode)
+	return isPrivateDir(inode) && asideDirName.MatchString(name)
 }
 
 func isPrivateDir(inode *schema.Inode) bool {
@@ -115,6 +136,8 @@ func (m *Merge) SetsAside() bool {
 func (m *Merge) describe() (subject, text string) {
 	subject = string(m.Path)
 	switch {
+	case m.Close:
+		return subject, "close it while it is restored from " + m.Source
 	case len(m.Steps) == 0:
 		return subject, "restore its attributes from " + m.Source
 	case len(m.Steps) > 1 || m.Attributes:
@@ -151,6 +174,14 @@ func (dm *Manager) Merge(cmd *Merge) *cause.Error {
 		return refusal
 	}
 
+	if cmd.IfEmpty && m.dir.Entries > 0 {
+		return schema.Refuse(cause.Conflict, "%q has just got new entries", cmd.Path)
+	}
+	if cmd.Close {
+		if status := m.closeDir(); status != nfsstatus.OK {
+			return m.refusalFor(status, string(cmd.Path))
+		}
+	}
 	if cmd.Attributes {
 		if status := m.copyAttributes(); status != nfsstatus.OK {
 			return m.refusalFor(status, string(cmd.Path))
@@ -158,7 +189,8 @@ func (dm *Manager) Merge(cmd *Merge) *cause.Error {
 	}
 
 	// A step that must wait does not end the loop, so that all delegations are recalled together.
-	var waiting *cause.Error
+	// Nor does a name that is taken, which concerns no other step.
+	var waiting, taken *cause.Error
 	for i := range cmd.Steps {
 		step := &cmd.Steps[i]
 		if dm.tx.Overloaded() || m.levels > maxAsideLevels {
@@ -170,12 +202,16 @@ func (dm *Manager) Merge(cmd *Merge) *cause.Error {
 			continue
 		}
 		refusal := m.refusalFor(status, path.Join(string(cmd.Path), string(step.Name)))
-		if status != nfsstatus.ErrDelay {
+		switch status {
+		case nfsstatus.ErrDelay:
+			waiting = refusal
+		case nfsstatus.ErrExist:
+			taken = refusal
+		default:
 			return refusal
 		}
-		waiting = refusal
 	}
-	return waiting
+	return cmp.Or(waiting, taken)
 }
 
 // resolve finds and checks the command's directories.
@@ -198,7 +234,7 @@ func (m *merger) resolve() (refusal *cause.Error) {
 	}
 
 	takesEntry := func(step MergeStep) bool { return len(step.Entry) > 0 }
-	if !cmd.Attributes && !slices.ContainsFunc(cmd.Steps, takesEntry) {
+	if !cmd.Attributes && !cmd.Close && !slices.ContainsFunc(cmd.Steps, takesEntry) {
 		return nil
 	}
 	scratch, refusal := m.tx.Datasets.At(cmd.Scratch)
@@ -218,10 +254,22 @@ func (m *merger) refusalFor(status nfsstatus.Status, file string) *cause.Error {
 	switch status {
 	case nfsstatus.ErrDelay:
 		return schema.Refuse(cause.Busy, "%q is delegated to a client, or space is still being freed", file)
+	case nfsstatus.ErrExist:
+		return schema.Refuse(cause.Conflict, "a client has just taken the name for %q", file)
 	case nfsstatus.ErrNoSpace, nfsstatus.ErrDQuot:
 		return schema.Refuse(cause.NoSpace, "volume %s or a quota has no space for %q", m.tx.Base.Name, file)
 	}
 	return schema.Refuse(cause.Conflict, "%q cannot be changed: %v", file, status)
+}
+
+// closeDir implements Merge.Close.
+func (m *merger) closeDir() nfsstatus.Status {
+	attr := namespace.SetAttr{Mode: new(m.dir.Mode &^ 0o077)}
+	if m.dir.UID != m.from.UID {
+		attr.UID = new(uint32(0))
+	}
+	_, status := m.tree.SetAttr(nil /* cred */, m.dir, attr, true /* canWrite */)
+	return status
 }
 
 // copyAttributes implements Merge.Attributes.
@@ -291,8 +339,10 @@ func (m *merger) apply(step *MergeStep) nfsstatus.Status {
 	switch {
 	case present == nil:
 		return put()
-	case !step.Replace || present.Ino == step.Twin:
+	case present.Ino == step.Twin:
 		return nfsstatus.OK
+	case !step.Replace:
+		return nfsstatus.ErrExist
 	}
 	return m.displace(step, present, put)
 }
@@ -316,7 +366,8 @@ func (m *merger) put(step *MergeStep, restored *schema.Inode) nfsstatus.Status {
 // its name back.
 func (m *merger) displace(step *MergeStep, present *schema.Inode, put func() nfsstatus.Status) nfsstatus.Status {
 	name := string(step.Name)
-	aside, status := m.asideDir(present.UID)
+	keeper := m.cmd.Aside.keeperOf(present.UID)
+	aside, status := m.asideDir(keeper)
 	if status != nfsstatus.OK {
 		return status
 	}
@@ -325,7 +376,7 @@ func (m *merger) displace(step *MergeStep, present *schema.Inode, put func() nfs
 	// new work would land among the leftovers.
 	if present.Type == schema.TypeDir && present.Entries == 0 {
 		numbered := func(attempt int) string { return asideName(name, attempt, "" /* suffix */) }
-		if _, status := m.privateDir(aside, present.UID, numbered); status != nfsstatus.OK {
+		if _, status := m.privateDir(aside, keeper, numbered); status != nfsstatus.OK {
 			return status
 		}
 		if status := m.tree.Remove(nil /* cred */, m.dir, name, namespace.RemoveDir); status != nfsstatus.OK {
@@ -355,7 +406,7 @@ func (m *merger) displace(step *MergeStep, present *schema.Inode, put func() nfs
 const RunBits = 0o6111
 
 // disarm clears the RunBits of a file that has been set aside. One that is still in use under
-// another name keeps them. Only its owner can reach the new name, so that grants nothing.
+// another name keeps them. Only a user that could reach it has the new name.
 func (m *merger) disarm(step *MergeStep, file *schema.Inode) {
 	linksAside := uint32(1)
 	if file.Ino == step.Present {

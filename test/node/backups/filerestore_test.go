@@ -79,6 +79,33 @@ func TestInterruptedFileRestore(t *testing.T) {
 	})
 }
 
+// TestCanceledMergeIsRecorded cancels a restore that has set some files aside.
+func TestCanceledMergeIsRecorded(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newRestoreSite(t, api.FileSource{Snapshot: "old"})
+		ctx := site.Context()
+		dir := site.Mount("3", "/data/d")
+		for i := range restoredFiles {
+			site.MustWrite(dir, fmt.Sprint(i), []byte("changed"))
+		}
+
+		site.beginAndLeave()
+		cancel := api.CancelRestoreRequest{ID: site.awaitState(api.RestoreRunning).ID}
+		for {
+			all, err := site.via.API().Files(ctx, "v", api.FileListOptions{Path: "/data"})
+			site.Must(err)
+			if len(all.Entries) > 1 {
+				break
+			}
+			time.Sleep(50 * time.Millisecond)
+		}
+
+		_, err := site.via.API().CancelRestore(ctx, "v", cancel)
+		site.Must(err)
+		site.AwaitEvent("restored in part from snapshot old")
+	})
+}
+
 // TestBackupRestoreOutlivesCaller restores a whole export to a new path.
 func TestBackupRestoreOutlivesCaller(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
