@@ -1,7 +1,6 @@
 package dataset
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"path"
@@ -211,7 +210,11 @@ func (dm *Manager) Merge(cmd *Merge) *cause.Error {
 			return refusal
 		}
 	}
-	return cmp.Or(waiting, taken)
+
+	if waiting != nil {
+		return waiting
+	}
+	return taken
 }
 
 // resolve finds and checks the command's directories.

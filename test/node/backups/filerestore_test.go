@@ -175,8 +175,11 @@ func newRestoreSite(t *testing.T, source api.FileSource) *restoreSite {
 	c.MustWrite(dir, "0", site.former)
 
 	c.SetOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
-	_, err = site.via.API().RunBackup(ctx, "v", api.BackupRequest{})
+	backup, err := site.via.API().RunBackup(ctx, "v", api.BackupRequest{})
 	c.Must(err)
+	if source.Job != "" {
+		site.request.Backup = backup.Name
+	}
 	_, err = site.via.API().CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "old"})
 	c.Must(err)
 	c.MustWrite(dir, "0", site.present)
