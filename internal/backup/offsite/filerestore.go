@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"path"
+	"slices"
 	"time"
 
 	"holdfast/client/api"
@@ -49,6 +51,8 @@ type fileRestore struct {
 	willMerge bool
 	// isPartial means that a merge may have changed some of the files.
 	isPartial bool
+	// hasBegun means that the request has passed its checks, and the files are being put together.
+	hasBegun bool
 }
 
 // RestoreFile restores a file or a directory. After ErrInterrupted, it has not been restored, and
@@ -84,6 +88,8 @@ func (js fileJobs) RestoreFile(
 		err = partialError{restore.errPartial(err)}
 	case errors.Is(err, cause.Unavailable):
 		err = ErrInterrupted
+	case !restore.hasBegun && isObjection(err):
+		err = refusedError{Classify(err)}
 	}
 	return restore.result, err
 }
@@ -104,6 +110,19 @@ func checkPlacement(request *api.FileRestoreRequest) error {
 type partialError struct{ error }
 
 func (e partialError) Unwrap() error { return e.error }
+
+// refusedError is the answer to a request that cannot be met, for which no work was begun.
+type refusedError struct{ error }
+
+func (e refusedError) Unwrap() error { return e.error }
+
+// isObjection reports whether err finds fault with a request, rather than with the cluster or a
+// repository.
+func isObjection(err error) bool {
+	objections := []int{http.StatusBadRequest, http.StatusNotFound, http.StatusConflict}
+	noSuchBackup := errors.Is(err, repository.ErrNotFound) || errors.Is(err, repository.ErrNone)
+	return noSuchBackup || (err != nil && slices.Contains(objections, api.ErrorFrom(err).Status))
+}
 
 // sourceFlags returns the flags that select a snapshot or a backup.
 func sourceFlags(source api.FileSource) string {
@@ -276,6 +295,7 @@ func (r *fileRestore) execute(
 		return err
 	}
 
+	r.hasBegun = true
 	return r.withScratch(id, func(scratch *part) error {
 		err := fill(scratch)
 		if errors.Is(err, cause.NoSpace) {

@@ -153,18 +153,19 @@ func (h *history) moments() (distinct []sighting) {
 }
 
 // errChoose returns the error that asks for one of the candidates for a directory.
-func errChoose(dir string, candidates []sighting, zone *time.Location) error {
+func errChoose(volume, dir string, candidates []sighting, zone *time.Location) error {
 	const maxListed = 8
 
-	var listed []string
+	var list strings.Builder
 	for _, seen := range candidates[:min(len(candidates), maxListed)] {
-		listed = append(listed,
-			fmt.Sprintf("%s (%s)", sourceFlags(seen.FileSource), seen.Time.In(zone).Format("2006-01-02 15:04 MST")))
+		taken := seen.Time.In(zone).Format("2006-01-02 15:04 MST")
+		fmt.Fprintf(&list, "  %s   %s\n", taken, sourceFlags(seen.FileSource))
 	}
-	return conflict("%q has several earlier versions, and the newest may already lack what was lost, so nothing "+
-		"was changed: add the last one from before the loss, such as %s. `holdfast export file versions` lists all, "+
-		"and `holdfast export file list --deleted` shows the last snapshot that has a deleted file",
-		dir, strings.Join(listed, ", "))
+	return conflict("%[2]q has several earlier versions, and the newest may already lack what was lost, so nothing "+
+		"was changed.\nAdd the last one from before the loss. The newest are:\n%[3]s"+
+		"To see all of them: `holdfast export file versions %[1]s %[2]q`\n"+
+		"To see the last snapshot that has each missing name: `holdfast export file list %[1]s %[2]q --deleted`",
+		volume, dir, list.String())
 }
 
 // searchSnapshots returns the history of a path in the volume.
@@ -322,7 +323,7 @@ func (js fileJobs) chooseVersion(
 		return none, conflict("%s. The newest version is therefore unknown: specify one of the snapshots or backups "+
 			"that `holdfast export file versions` lists", past.warnings[0])
 	case mustBeUnique && len(past.moments()) > 1:
-		return none, errChoose(at.path, past.moments(), js.zone())
+		return none, errChoose(js.Spec().Name, at.path, past.moments(), js.zone())
 	case best != nil:
 		return best.FileSource, nil
 	case len(past.sightings) > 0:

@@ -47,6 +47,7 @@ var errCanceled = errors.New("the restore was canceled")
 //   - A restore ends only by itself, by tracker.cancel, or with the tracker's owner.
 //   - It is saved before it begins and after it ends. One that a new leader finds running has thus
 //     been interrupted.
+//   - One that is refused before it begins leaves no record, if its caller gets the answer.
 //   - A request that is equal to that of a running restore joins it.
 //   - No two running restores put files at the same path, because each would miss the other's work.
 type tracker struct {
@@ -230,8 +231,15 @@ func (t *tracker) run(ctx context.Context, restore *trackedRestore, work restore
 
 	var unseen bool
 	t.withLock(func() {
+		resumes := restore.Merged != (api.FileSource{})
 		restore.end(ended, canceled)
 		unseen = restore.State == api.RestoreFailed && restore.callers == 0
+
+		// One that resumes stands for an earlier attempt, which has changed files.
+		_, refused := errors.AsType[refusedError](ended.err)
+		if refused && !canceled && !unseen && !resumes {
+			t.all = slices.DeleteFunc(t.all, func(other *trackedRestore) bool { return other == restore })
+		}
 		t.dropEnded(maxEndedRestores)
 	})
 	t.save()

@@ -80,8 +80,16 @@ func TestFileCommands(t *testing.T) {
 		clitest.Mentions(t, file(cli.ExitOK, "restore", missing...), "nothing was changed")
 		site.MustRead(mounted, name, first)
 
+		clitest.Mentions(t, file(cli.ExitFailed, "restore", "/data", "--only", "missing"),
+			"UTC   --snapshot monday\n", `export file list main "/data" --deleted`)
+
 		var restores []api.Restore
 		site.Decode(other, &restores, "export", "file", "restores", "main")
+		for _, restore := range restores {
+			if restore.State != api.RestoreDone {
+				t.Errorf("got %+v, want no record of a refusal", restore)
+			}
+		}
 		clitest.Mentions(t, file(cli.ExitOK, "restores"), restores[1].ID, "done", "from snapshot monday")
 		clitest.Mentions(t, file(cli.ExitOK, "restores", restores[1].ID), "restored /data from snapshot monday")
 		clitest.Mentions(t, file(cli.ExitFailed, "restores", restores[1].ID, "--cancel"), "already ended")
