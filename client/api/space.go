@@ -22,12 +22,15 @@ func DiskFill(free, total, reserve uint64) Fill {
 // SizeFill returns the Fill of a volume's size.
 func SizeFill(used, size uint64) Fill { return Fill{Used: used, Available: size - min(size, used)} }
 
-// Percent returns the share that is used. It is rounded up, as by df(1).
-func (f Fill) Percent() int {
-	if f.Used == 0 {
+// Percent returns the share that is used.
+func (f Fill) Percent() int { return PercentOf(f.Used, f.Used+f.Available) }
+
+// PercentOf returns the share of some space that is used. It is rounded up, as by df(1).
+func PercentOf(used, total uint64) int {
+	if total == 0 {
 		return 0
 	}
-	return int(math.Ceil(100 * float64(f.Used) / (float64(f.Used) + float64(f.Available))))
+	return int(math.Ceil(100 * float64(used) / float64(total)))
 }
 
 // Warning returns SpaceLow, SpaceNearlyFull or 0. previous is the last result for the same space.

@@ -316,9 +316,9 @@ var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(fi
 
 // sizeAlert says how much of its size a volume has used, and for what.
 func sizeAlert(volume *api.VolumeStatus) finding {
-	used := api.Usage{Bytes: volume.UsedBytes}.Fraction(api.Usage{Bytes: volume.SizeBytes})
+	percent := api.PercentOf(volume.UsedBytes, volume.SizeBytes)
 	alert := finding{
-		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
+		Text:   fmt.Sprintf("it has used %d %% of its size of %s", percent, humanize.IBytes(volume.SizeBytes)),
 		Remedy: sizeRemedy(volume),
 		Detail: contentsText(volume),
 	}
