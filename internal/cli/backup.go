@@ -69,9 +69,25 @@ func newBackupSet(o *options) *cobra.Command {
 does not exist is added. To replace the key of existing backups, use ` + "`holdfast backup change-key`" + `.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`
+	cmd.Flags().Lookup("keep").Usage += ". This replaces all the rules, so repeat those that are to stay"
 	cmd.Example = `  holdfast backup set main nightly --at 03:30 --keep daily=14
   holdfast backup set main hourly --rate 2MiB   # also slows a running backup`
 	return cmd
+}
+
+// keepsNoMore is the consequence of leaving a rule out of --keep.
+const keepsNoMore = "the job drops the rules for"
+
+// dropOtherSchedule lets each of --every and --day-of-month replace the other's setting, because a
+// job has only one schedule.
+func dropOtherSchedule(cmd *cobra.Command, job *config.Backup) {
+	every, monthly := cmd.Flags().Changed("every"), cmd.Flags().Changed("day-of-month")
+	switch {
+	case every && !monthly:
+		job.DayOfMonth = 0
+	case monthly && !every && job.DayOfMonth != 0:
+		job.Every = config.Default[config.Backup]().Every
+	}
 }
 
 // newBackupChange returns a command that adds or changes a job, with the help for adding one.
@@ -111,6 +127,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				// update below makes the change.
 				setKeep := func(spec *config.VolumeSpec) {
 					if backup := spec.Backup(job); backup != nil {
+						o.warnOfDropped("keep", backup.Keep, given.Keep, keepsNoMore)
 						backup.Keep = given.Keep
 					}
 				}
@@ -133,7 +150,10 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				}
 
 				backup := spec.Backup(job)
+				kept := backup.Keep
 				settings.apply(backup)
+				o.warnOfDropped("keep", kept, backup.Keep, keepsNoMore)
+				dropOtherSchedule(cmd, backup)
 				// Here namesOf just applies cleanPath to each path.
 				backup.Exports = namesOf(backup.Exports, cleanPath)
 				if err := checkVolume(spec); err != nil {
@@ -370,6 +390,9 @@ func (o *options) listBackupJobs(cmd *cobra.Command) error {
 			state = jobText(&row.Status.JobState)
 		}
 		every := config.Duration(row.Spec.Interval()).String()
+		if row.Spec.DayOfMonth != 0 {
+			every = "monthly"
+		}
 		return []any{row.Volume, row.Spec.Name, row.Spec.Repository.Location, every, newest, state}
 	}
 	return printList(o, rows, "no backup jobs found: add one with `holdfast backup add`", columns, cells)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -72,4 +73,34 @@ func TestBackupsAndMirrors(t *testing.T) {
 	session.run(ExitOK, "mirror", "remove", "main", "/data", "--yes")
 
 	golden(t, "backup.txt", session.text.String())
+}
+
+// TestSchedules changes schedules in ways that replace more than the flag names.
+func TestSchedules(t *testing.T) {
+	session := newSession(newFake(t))
+	for _, step := range []struct {
+		code       int
+		line, want string
+	}{
+		{ExitOK, "volume add main --address 10.0.0.50/24 --export /data --client * --size 1.5T", ""},
+		{ExitOK, "backup add main job --repository s3://backups/main --every 7d --rate 10M/s", ""},
+		{ExitOK, "backup set main job --day-of-month 1", ""},
+		{ExitOK, "backup list", " monthly "},
+		{ExitOK, "backup set main job --every daily", ""},
+		{ExitOK, "backup list", " 24h "},
+		{ExitUsage, "backup set main job --keep daily=7", "rules for last and weekly"},
+		{ExitOK, "backup set main job --keep daily=7 --yes", "--keep daily=7,last=3,weekly=4"},
+		{ExitOK, "export set main /data --snapshots hourly=24,daily=7", ""},
+		{ExitOK, "export set main /data --snapshots frequent=8,monthly=12", "snapshots for hourly and daily"},
+		{ExitOK, "export set main /data --snapshots none", ""},
+		{ExitFailed, "export set main /data/sub --add-client *", "`holdfast export add main /data/sub --client"},
+	} {
+		session.text.Reset()
+		session.run(step.code, strings.Fields(step.line)...)
+		got := session.text.String()
+		warnsNeedlessly := step.want == "" && strings.Contains(got, "replaces the whole")
+		if !strings.Contains(got, step.want) || warnsNeedlessly {
+			t.Errorf("got\n%swant %q", got, step.want)
+		}
+	}
 }

@@ -60,7 +60,7 @@ func durationVar(
 	*to = defaultValue
 	parse := func(text string) (time.Duration, error) {
 		var d config.Duration
-		err := d.UnmarshalText([]byte(text))
+		err := d.UnmarshalText([]byte(config.SpellDuration(text)))
 		return time.Duration(d), err
 	}
 	text := func(d time.Duration) string { return config.Duration(d).String() }

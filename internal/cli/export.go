@@ -65,7 +65,8 @@ func (o *options) changeExport(
 	update := func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
 		export := spec.Export(path)
 		if export == nil {
-			return api.Change{}, api.NotFound("export", path, spec.ExportPaths())
+			return api.Change{}, fmt.Errorf("%w. To export it, use `holdfast export add %s %s --client CLIENT:OPTIONS`",
+				api.NotFound("export", path, spec.ExportPaths()), name, path)
 		}
 		if err := change(export); err != nil {
 			return api.Change{}, err
@@ -251,11 +252,15 @@ func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings 
 		case !isNew && cmd.Name() == "set":
 			changed := export.Clone()
 			settings.apply(&changed)
+			o.warnOfDropped("snapshots", export.Snapshots, changed.Snapshots, takesNoMore)
 			export.Snapshots = changed.Snapshots
 			export.Refer = changed.Refer
 		}
 	})
 }
+
+// takesNoMore is the consequence of leaving a period out of --snapshots.
+const takesNoMore = "the schedule stops taking and deleting snapshots for"
 
 func newExportSet(o *options) *cobra.Command {
 	var entries []string
@@ -300,7 +305,9 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 				if cmd.Flags().Changed("client") {
 					export.Clients = replace
 				}
+				schedule := export.Snapshots
 				settings.apply(export)
+				o.warnOfDropped("snapshots", schedule, export.Snapshots, takesNoMore)
 				o.warnOfReferral(export)
 				return editClients(export, add, removeEntries)
 			})
@@ -324,6 +331,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 	cmd.Flags().StringArrayVar(&removeEntries, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
 	cmd.Flags().BoolP("yes", "y", false, "confirm a change that deletes or locks snapshots, or hides files")
 	settings.register(o, cmd)
+	cmd.Flags().Lookup("snapshots").Usage += ". This replaces the whole schedule: periods that you omit stop"
 	return cmd
 }
 

@@ -2,10 +2,12 @@ package cli
 
 import (
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
@@ -89,6 +91,10 @@ var guesses = []guess{
 	{tried: []string{"resume", "node resume", "node start"}, meant: []string{"unstandby"}},
 	{tried: []string{"start"}, meant: []string{"serve", "unstandby", "group start"}},
 	{tried: []string{"stop"}, meant: []string{"standby", "group stop"}},
+	{
+		tried: []string{"shutdown", "poweroff", "halt", "node shutdown", "node poweroff", "node halt"},
+		meant: []string{"standby NODE", "node maintenance on"},
+	},
 	{tried: []string{"failover", "migrate", "volume failover", "volume migrate"}, meant: []string{"move"}},
 	{tried: []string{"node show", "node status"}, meant: []string{"explain NODE", "node list"}},
 	{tried: []string{"node fence"}, meant: []string{"node set"}},
@@ -124,6 +130,7 @@ var guesses = []guess{
 	{tried: []string{"group show", "group status"}, meant: []string{"explain GROUP", "group list"}},
 
 	{tried: []string{"backup show", "backup status", "backup job", "backup jobs"}, meant: []string{"backup list"}},
+	{tried: []string{"job", "jobs"}, meant: []string{"backup list", "mirror list", "export file restores"}},
 	{tried: []string{"backup now", "backup start"}, meant: []string{"backup run"}},
 	{tried: []string{"backup check"}, meant: []string{"backup verify"}},
 	{tried: []string{"backup schedule", "backup update", "backup prune"}, meant: []string{"backup set"}},
@@ -144,7 +151,6 @@ var guesses = []guess{
 	{tried: []string{"cert remove"}, meant: []string{"cert revoke"}},
 	{tried: []string{"cert show"}, meant: []string{"cert list"}},
 	{tried: []string{"config set"}, meant: []string{"config apply", "volume set", "node set"}},
-	{tried: []string{"timezone", "config timezone"}, meant: []string{"config show", "config apply"}},
 	{tried: []string{"config list"}, meant: []string{"config show"}},
 }
 
@@ -228,6 +234,8 @@ func misspelled(parent *cobra.Command, word string) []string {
 	return nil
 }
 
+var errUnknownCommand = errors.New("unknown command")
+
 // unknownCommand returns the error for words that do not start with a subcommand of parent. It
 // names the commands that may have been meant.
 func unknownCommand(parent *cobra.Command, words []string) error {
@@ -236,10 +244,29 @@ func unknownCommand(parent *cobra.Command, words []string) error {
 		reordered(parent, words), guessed(parent, word), elsewhere(parent, words), misspelled(parent, word),
 	} {
 		if len(meant) > 0 {
-			return usagef("unknown command %q: did you mean `%s`?", word, strings.Join(meant, "` or `"))
+			return usagef("%w %q: did you mean `%s`?", errUnknownCommand, word, strings.Join(meant, "` or `"))
 		}
 	}
-	return usagef("unknown command %q: see `%s --help`", word, parent.CommandPath())
+	return usagef("%w %q: see `%s --help`", errUnknownCommand, word, parent.CommandPath())
+}
+
+// timeZoneWord matches an argument or a flag with which a user looks for the time zone.
+var timeZoneWord = regexp.MustCompile(`(?i)^(--)?(set-)?(time[-_]?zone|tz)(=|$)`)
+
+// setTimeZone is a shell command that changes the cluster's time zone.
+const setTimeZone = `holdfast config show | sed -e '/^time_zone:/d' -e '$a time_zone: Europe/Berlin' | ` +
+	`holdfast config apply -f -`
+
+// ifAboutTimeZone replaces the error about an unknown command or flag, if the command line mentions
+// the time zone. That setting has no command of its own.
+func ifAboutTimeZone(err error, args []string) error {
+	_, unknownFlag := errors.AsType[*pflag.NotExistError](err)
+	unknown := unknownFlag || errors.Is(err, errUnknownCommand)
+	if !unknown || !slices.ContainsFunc(args, timeZoneWord.MatchString) {
+		return err
+	}
+	return usagef("there is no such command or flag: the time zone of schedules is the key time_zone in "+
+		"`holdfast config show`. Set it under Settings on the web page, or with:\n  %s", setTimeZone)
 }
 
 // ifGuess replaces the error of a command that has taken a guess for its argument, as in "clients

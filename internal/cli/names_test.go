@@ -109,6 +109,19 @@ func TestGuesses(t *testing.T) {
 		"df":                             "mean `holdfast volume list` or",
 		"logs":                           "mean `holdfast events` or",
 
+		"jobs":     "mean `holdfast backup list` or",
+		"shutdown": "mean `holdfast standby NODE` or",
+
+		"timezone":                          setTimeZone,
+		"config set timezone Europe/Berlin": setTimeZone,
+		"config set time_zone=UTC":          setTimeZone,
+		"backup set v j --time-zone UTC":    setTimeZone,
+
+		"quota list":              "missing VOLUME: usage is `holdfast quota list VOLUME",
+		"snapshot rollback main":  "missing NAME: usage",
+		"export add":              "missing VOLUME and PATH: usage",
+		"volume show main second": `unexpected argument "second": usage`,
+
 		"alert add chat --webhook-file https://example.com/x": "pass the URL with --webhook",
 	} {
 		_, out, errOut := run(strings.Fields(tried)...)

@@ -224,6 +224,7 @@ func execute(ctx context.Context, o *options, args []string) int {
 	if err == nil {
 		return ExitOK
 	}
+	err = ifAboutTimeZone(err, args)
 
 	// The errors of commands all have a code, so one without it is about the command line.
 	exit := ExitUsage
@@ -367,14 +368,14 @@ func finish(command *cobra.Command) {
 	// Cobra's errors about arguments do not say how to use the command.
 	if check := command.Args; check != nil && command.HasParent() {
 		command.Args = func(cmd *cobra.Command, args []string) error {
-			err := check(cmd, args)
-			if err == nil {
+			if check(cmd, args) == nil {
 				return nil
 			}
 			if cmd.HasSubCommands() && len(args) > 0 {
 				return unknownCommand(cmd, args)
 			}
-			return usagef("%w: usage is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
+			return usagef("%s: usage is `%s`, see `%s --help`",
+				argumentProblem(cmd, check, args), cmd.UseLine(), cmd.CommandPath())
 		}
 	}
 

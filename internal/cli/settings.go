@@ -93,6 +93,26 @@ func (f settingFlags[T]) value() T {
 	return v
 }
 
+// warnOfDropped warns if the value of a flag such as --keep, which replaces a whole list of
+// KEY=VALUE, leaves out periods of the old list. effect precedes their names. An empty list needs
+// no warning, because the user has written "none".
+func (o *options) warnOfDropped(flag string, old, next fmt.Stringer, effect string) {
+	var periods, pairs []string
+	for pair := range strings.SplitSeq(old.String(), ",") {
+		key, _, _ := strings.Cut(pair, "=")
+		isPeriod := key == "last" || slices.Contains(config.SnapshotPeriods[:], key)
+		if isPeriod && !strings.Contains(","+next.String(), ","+key+"=") {
+			periods = append(periods, key)
+			pairs = append(pairs, pair)
+		}
+	}
+
+	if len(periods) > 0 && next.String() != "" {
+		o.warn([]string{fmt.Sprintf("--%[1]s replaces the whole list, so %[2]s %[3]s; to keep those too, use "+
+			"--%[1]s %[4]s,%[5]s", flag, effect, api.List(periods), next, strings.Join(pairs, ","))})
+	}
+}
+
 // Set implements pflag.Value. It keeps the text for apply, and checks it on a scratch T, so that a
 // mistake is reported while the flags are parsed.
 func (f *settingFlag[T]) Set(text string) error {

@@ -139,13 +139,13 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 		}
 	}
 
-	// time.ParseDuration has no unit for days.
+	// Whole days follow the calendar, on which some do not have 24 hours.
 	if number, ok := strings.CutSuffix(text, "d"); ok {
 		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
 			return now.AddDate(0, 0, direction*int(days)).Round(time.Second), nil
 		}
 	}
-	if d, err := time.ParseDuration(text); err == nil {
+	if d, err := time.ParseDuration(config.SpellDuration(text)); err == nil {
 		return now.Add(time.Duration(direction) * d).Round(time.Second), nil
 	}
 	return time.Time{}, usagef("--%s %q: specify %s", flag, text, timeFormatsHelp)
@@ -230,7 +230,8 @@ func newSnapshotList(o *options) *cobra.Command {
 		Short: "List the snapshots and the space that they hold",
 		Long: `List the snapshots, oldest first. SIZE is what the export stored at the time. HOLDS is the space that
 deleting the snapshot alone would free, and WITH OLDER the space that deleting it and all older ones would
-free. Data that a clone shares is included, but stays in use.
+free. Data that a clone shares is included, but stays in use. Times are in this machine's time zone, and
+the names of scheduled snapshots in the cluster's.
 
 Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 		Example:           "  holdfast snapshot list main\n  holdfast snapshot list main /home -o json",
@@ -261,8 +262,8 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 
 func snapshotRow(s api.Snapshot) []any {
 	return []any{
-		s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes),
-		humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), timeText(s.LockedUntil),
+		s.Path, s.Name, zonedTimeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes),
+		humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), zonedTimeText(s.LockedUntil),
 	}
 }
 

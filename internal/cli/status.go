@@ -525,12 +525,18 @@ func usedText(v api.VolumeStatus) string {
 	return humanize.IBytes(v.UsedBytes) + " of " + humanize.IBytes(v.SizeBytes)
 }
 
-// availableText says what clients can still write, and how full that makes the volume.
+// availableText says what clients can still write, and how full that makes the volume. Without a
+// size, the percentage is that of the disk, and includes whatever else is stored there.
 func availableText(v *api.VolumeStatus) string {
 	if v.Space.AvailableBytes == nil {
 		return "-"
 	}
-	return fmt.Sprintf("%s (%d %% full)", humanize.IBytes(*v.Space.AvailableBytes), v.Space.UsedPercent)
+
+	fullness := fmt.Sprintf("%d %% full", v.Space.UsedPercent)
+	if v.SizeBytes == 0 {
+		fullness = "disk " + fullness
+	}
+	return fmt.Sprintf("%s (%s)", humanize.IBytes(*v.Space.AvailableBytes), fullness)
 }
 
 // hasEncryptedCopy reports whether a copy's disk is known or declared to be encrypted.

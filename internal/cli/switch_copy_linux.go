@@ -2,6 +2,7 @@ package cli
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -32,7 +33,7 @@ something that was not carried over, 1 otherwise.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var limit config.Size
 			if rate != "" {
-				if err := parseSize(rate, &limit); err != nil {
+				if err := parseSize(strings.TrimSuffix(rate, "/s"), &limit); err != nil {
 					return usagef("--rate: %v", err)
 				}
 			}

@@ -166,6 +166,15 @@ func timeText(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04:05")
 }
 
+// zonedTimeText is like timeText, but names the zone. It is for times beside the names of scheduled
+// snapshots, which are in the cluster's zone.
+func zonedTimeText(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return timeText(t) + t.Local().Format(" MST")
+}
+
 // count formats a number with the singular or plural noun.
 func count(n int, one, many string) string {
 	if n == 1 {

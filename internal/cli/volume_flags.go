@@ -228,6 +228,11 @@ func parseSize(text string, to *config.Size) error {
 		*to = 0
 		return nil
 	}
+
+	text, err := config.SpellSize(text)
+	if err != nil {
+		return err
+	}
 	return to.UnmarshalText([]byte(text))
 }
 

@@ -70,9 +70,14 @@ func ParseClientLimit(text string) (*RateLimit, error) {
 	}
 
 	// The rates have the same syntax and bounds as an export's limit.
+	setting := declared[Export]("limit")
+	text, err := setting.spell(text)
+	if err != nil {
+		return nil, err
+	}
+
 	limit := new(RateLimit)
-	err := declared[Export]("limit").set(reflect.ValueOf(limit).Elem(), text)
-	return limit, err
+	return limit, setting.set(reflect.ValueOf(limit).Elem(), text)
 }
 
 // SetClientLimit replaces the entry for a network, or removes it if limit is nil.

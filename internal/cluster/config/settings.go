@@ -91,7 +91,10 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 		return s.field.setList(target, strings.Join(texts, ","))
 	}
 
-	text := texts[len(texts)-1]
+	text, err := s.field.spell(texts[len(texts)-1])
+	if err != nil {
+		return err
+	}
 	if err := s.field.set(target, text); err != nil {
 		return err
 	}
