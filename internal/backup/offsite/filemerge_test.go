@@ -463,7 +463,7 @@ func TestRestoreInPlaceGuessesNoSource(t *testing.T) {
 
 		for _, request := range []api.FileRestoreRequest{{Only: api.OnlyMissing}, {Replace: true, DryRun: true}} {
 			request.Path = "/a/d"
-			wantNoRestore(t, jobs, request, cause.Conflict, "--snapshot later (2000-01-01 00:00 UTC), --")
+			wantNoRestore(t, jobs, request, cause.Conflict, "\n  2000-01-01 00:00 UTC   --snapshot later\n")
 		}
 		mustRestore(t, jobs, api.FileRestoreRequest{Path: "/a/d/lost", Only: api.OnlyMissing})
 		wantTree(t, "the directory", vol.treeAt("/a/d"), goodSite)
