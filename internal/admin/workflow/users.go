@@ -14,6 +14,8 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/cluster/right"
 )
 
 // Secrets creates the hashes that the cluster stores for its users.
@@ -180,6 +182,9 @@ func (u Users) SetOwnPassword(ctx context.Context, password string) (api.Change,
 		// The thief of a disk can guess the old password, and a new one would outlast the rotation.
 		return api.Change{}, api.Errorf(http.StatusForbidden,
 			"your password is older than the cluster's keys, so an owner has to set the new one")
+	case !apiserver.CallerOf(ctx).Party.Has(right.Change) && changesToday(state, callerName(ctx)) >= maxOwnChanges:
+		return api.Change{}, api.Errorf(http.StatusTooManyRequests,
+			"you have changed your password %d times within a day: try again tomorrow, or ask an owner", maxOwnChanges)
 	}
 
 	hash, err := u.Secrets.HashPassword(ctx, password)
@@ -188,6 +193,21 @@ func (u Users) SetOwnPassword(ctx context.Context, password string) (api.Change,
 	}
 	next := cluster.User{Name: user.Name, Hash: hash, Generation: state.Rotation.Generation}
 	return u.do(ctx, cluster.Command{SetUser: &cluster.SetUser{User: next, Issuer: user.SameIssuers()}})
+}
+
+// maxOwnChanges is how often in a day a user who can change nothing else may change the password.
+// Each time is an event, and many would displace the record of the administrators' changes.
+const maxOwnChanges = 5
+
+// changesToday counts the changes to the configuration that a caller has made in the last 24 hours.
+func changesToday(state *cluster.State, by string) (count int) {
+	for i := range state.Events {
+		past := &state.Events[i]
+		if past.Kind == event.Config && past.By == by && time.Since(past.Time) < 24*time.Hour {
+			count++
+		}
+	}
+	return count
 }
 
 // checkCredentials returns an error if a request's password, token and lifetime do not fit

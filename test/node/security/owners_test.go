@@ -205,6 +205,11 @@ func TestOwnPassword(t *testing.T) {
 		nodetest.WantRefusal(t, "a short password", err, `"key":["password"]`)
 		c.Must(change("x", "first password", "first password", "second password"))
 		c.Must(change("x", "second password", "second password", "third password"))
+		for range 3 {
+			c.Must(change("x", "third password", "third password", "third password"))
+		}
+		err = change("x", "third password", "third password", "fourth password")
+		nodetest.WantRefusal(t, "a viewer's sixth change", err, "within a day")
 
 		users, err := root.Users(ctx)
 		if err != nil || users[0].Role != api.UserViewer {
