@@ -441,6 +441,11 @@ func (c *Client) UpdateExport(ctx context.Context, volume string, options api.Ex
 	return api.OpUpdateExport.CallNamed(ctx, c.conn(), volume, options)
 }
 
+// OuterExport says which export a new one would lie in, and which clients it would shut out.
+func (c *Client) OuterExport(ctx context.Context, volume string, options api.OuterExportOptions) (api.OuterExport, error) {
+	return api.OpOuterExport.CallNamed(ctx, c.conn(), volume, options)
+}
+
 // Files lists a page of a directory as it is now, in a snapshot or in a backup.
 func (c *Client) Files(ctx context.Context, volume string, options api.FileListOptions) (api.FileList, error) {
 	return api.OpFiles.CallNamed(ctx, c.conn(), volume, options)

@@ -58,6 +58,8 @@ type Change struct {
 	// PartOf is the enclosing export in whose snapshots, backups and quota the files of an added
 	// export stay, if they do.
 	PartOf string `json:"part_of,omitempty"`
+	// DirectoryExists is set by the dry run for a new export whose directory is known to exist.
+	DirectoryExists bool `json:"directory_exists,omitzero"`
 }
 
 // ApplyRequest replaces the whole configuration atomically.

@@ -19,6 +19,8 @@ var (
 	// OpAddExport exports a directory. Without an audit setting, it gets that of the export in
 	// which it lies; "none" declines that.
 	OpAddExport = public[config.Export, Change]("POST /v1/volumes/{volume}/exports", right.Change, Provisioning)
+	// OpOuterExport says which export a new one would lie in, and which clients it would shut out.
+	OpOuterExport = public[OuterExportOptions, OuterExport]("GET /v1/volumes/{volume}/exports/outer", right.Read)
 	// OpDeleteExport removes an export. Its files stay in the volume, unless they are to be
 	// deleted.
 	OpDeleteExport = public[ExportOptions, Change]("DELETE /v1/volumes/{volume}/exports", right.Change, Provisioning)
@@ -162,6 +164,22 @@ type ExportRequest struct {
 	Base uint64 `json:"base,omitempty"`
 	// DryRun runs the checks and lists the changes, but changes nothing.
 	DryRun bool `json:"dry_run,omitzero"`
+	// New makes the dry run that of AddExport. It requires DryRun.
+	New bool `json:"new,omitzero"`
+}
+
+// OuterExportOptions describe an export that is yet to be added.
+type OuterExportOptions struct {
+	Path string `json:"path"`
+	// Clients are the matches of its client list. Invalid ones admit no client.
+	Clients []string `json:"client,omitempty"`
+}
+
+// OuterExport is the export in which a new one would lie.
+type OuterExport struct {
+	Path string `json:"path,omitempty"` // omitted if there is none
+	// ShutOut has the entries of its client list that the new export's list does not cover.
+	ShutOut []config.Client `json:"shut_out,omitempty"`
 }
 
 // Snapshot is a read-only state of an export.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -370,7 +371,8 @@ func newExportList(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list [VOLUME]",
 		Short: "List the exports",
-		Long: `List the exports of one volume or of all volumes.
+		Long: `List the exports of one volume or of all volumes. "with /data" means that an export's files are in
+the quota and the snapshots of /data. That is shown only while the volume is served.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
 		Example:           "  holdfast export list\n  holdfast export list main -o json",
@@ -388,6 +390,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			type row struct {
 				Volume string `json:"volume"`
 				Mount  string `json:"mount"` // the arguments for mount -t nfs
+				// PartOf is the export whose snapshots and quota have the files, if it is another.
+				PartOf string `json:"part_of,omitempty"`
 				config.Export
 			}
 			rows := []row{}
@@ -397,12 +401,13 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					continue
 				}
 				known := serverNames(cmd, o, spec)
+				holders := holdersOf(cmd, o, spec)
 				for _, e := range spec.Exports {
 					options, mount := spec.MountArguments(e.Path, known)
 					if len(options) > 0 {
 						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}
-					rows = append(rows, row{Volume: spec.Name, Mount: mount, Export: e})
+					rows = append(rows, row{Volume: spec.Name, Mount: mount, PartOf: holders[e.Path], Export: e})
 				}
 			}
 
@@ -411,14 +416,46 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				if r.IsClaim() {
 					r.Mount = "claim " + r.Claim.Name
 				}
+				var quota, snapshots any = r.Quota.Total(), r.Snapshots
+				if r.PartOf != "" {
+					quota, snapshots = "with "+r.PartOf, "with "+r.PartOf
+				}
 				return []any{
-					r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots,
-					otherSettings(&r.Export),
+					r.Volume, r.Path, r.Mount, clientList(r.Clients), quota, snapshots, otherSettings(&r.Export),
 				}
 			}
 			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", columns, cells)
 		},
 	}
+}
+
+// holdersTimeout limits holdersOf, so that the exports of a volume that is down are listed soon.
+const holdersTimeout = 2 * time.Second
+
+// holdersOf maps each export that is only an access rule to the export that has its files. It
+// returns nil if the volume cannot be asked.
+func holdersOf(cmd *cobra.Command, o *options, volume *config.VolumeSpec) map[string]string {
+	sharing := volume.MayShare()
+	if len(sharing) == 0 {
+		return nil
+	}
+	datasets, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Dataset, error) {
+		ctx, cancel := context.WithTimeout(ctx, holdersTimeout)
+		defer cancel()
+		return c.Datasets(ctx, volume.Name, api.DatasetOptions{})
+	})
+	if err != nil {
+		return nil
+	}
+
+	for _, dataset := range datasets {
+		delete(sharing, dataset.Path)
+	}
+	holders := map[string]string{}
+	for inner := range sharing {
+		holders[inner] = volume.Holder(volume.Export(inner), sharing).Path
+	}
+	return holders
 }
 
 // otherSettings describes the settings that few exports have.

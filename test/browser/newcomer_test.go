@@ -21,6 +21,67 @@ func TestNewcomer(t *testing.T) {
 	startWithoutVolumes(page)
 }
 
+// TestNestedExport exports a directory that is in the snapshots of another export.
+func TestNestedExport(t *testing.T) {
+	site := startSite(t, calmTick)
+	run := func(line string) string {
+		out, err := site.shell("holdfast "+line, site.Nodes[0])
+		site.check(err)
+		return out
+	}
+	run("volume add main --listen " + site.address(1) + " --export /other --client 10.0.0.1")
+	run("export add main /projects --client 127.0.0.0/8:rw,insecure --uid 1000 --audit changes --snapshots daily=7")
+	outer := site.mount(site.address(1), "/projects", "laptop")
+	_, err := outer.Mkdir(t.Context(), outer.Root(), "web", 0o777)
+	site.check(err)
+	site.writeFile(site.mount(site.address(1), "/projects/web", "desktop"), "index", "first")
+	run("snapshot add main /projects monday")
+
+	page := site.open(site.Nodes[0])
+	page.visit("volumes/main/exports")
+	page.Click("Add an export")
+	page.Fill("Path", "/projects/web")
+	page.Fill("Client 1", "10.1.2.4")
+	page.Await("dialog", `clients of /projects will have no access to it: 127.0.0.0/8:rw,insecure`)
+	page.Audit("nested")
+	page.Click("Review")
+	page.Await("dialog", `can no longer use it.*--client 10.1.2.4:rw\s`)
+	page.follow("Back", "Add these clients", "Review")
+	page.Await("dialog", "stay in the snapshots.*/projects/web admits clients that /projects does not list: 10.1.2.4")
+	for _, untrue := range []string{"audit changes. If", "audit changes,", "No client will", "can no longer"} {
+		if text := page.Text("dialog .note"); strings.Contains(text, untrue) {
+			t.Errorf("the review says %q:\n%s", untrue, text)
+		}
+	}
+	page.typeName("/projects/web")
+	page.confirm(`export add main /projects/web --client 10.1.2.4:rw --client 127.0.0.0/8:rw,insecure`,
+		"Export", "exports /projects/web")
+	if listed := run("export list main"); strings.Count(listed, "with /projects") != 2 {
+		t.Errorf("export list: got\n%s\nwant the quota and the snapshots with /projects", listed)
+	}
+
+	for _, view := range []string{"protection", "files", "exports?path=/projects/web"} {
+		page.visit("volumes/main/" + view)
+		page.Await("main", "with /projects: 7 daily")
+
+		var offered []string
+		page.Eval(`return [...document.querySelectorAll("main button")].map(button => button.ariaLabel ?? "")
+			.filter(label => /(quota|snapshot).*\/projects\/web/.test(label))`, &offered)
+		if len(offered) > 0 {
+			t.Errorf("%s offers %q, which would be refused", view, offered)
+		}
+	}
+	page.Audit("nested-export")
+
+	inner := site.mount(site.address(1), "/projects/web", "tablet")
+	site.check(inner.Remove(t.Context(), inner.Root(), "index"))
+	page.Click("Browse files")
+	page.Choose("Show", "snapshot monday")
+	page.Click("Restore index from monday")
+	page.confirm(`.*restore main /projects/web/index --snapshot monday`, "Restore", "Restored /projects/web/index")
+	site.expectFile(inner, "index", "first")
+}
+
 func mistypeSettings(page console) {
 	page.Click("Add a notification")
 	page.Fill("Name", "ops")
@@ -49,6 +110,11 @@ func mistypeSettings(page console) {
 	page.Fill("Location", "backups")
 	page.Click("Review")
 	page.awaitProblem("Location", "")
+	page.Fill("Location", "/backups")
+	page.Fill("Every", "7d")
+	page.Fill("Day of month", "1")
+	page.Click("Review")
+	page.awaitProblem("Day of month", "empty this field or “Every”")
 	page.Click("Cancel")
 
 	// The field of the refused value is folded away at first.
@@ -59,10 +125,11 @@ func mistypeSettings(page console) {
 	page.awaitProblem("Port on every node", "out of range")
 	page.follow("Cancel", "Exports", "Add an export")
 	page.Fill("Path", "data")
-	page.Fill("Client 1", "10.0.0.0/99")
+	page.Fill("Client 1", "10.0.0.0/24")
 	page.Click("Review")
-	page.awaitProblem("Path", "exists already")
+	page.awaitProblem("Path", "exported already")
 	page.Fill("Path", "other")
+	page.Fill("Client 1", "10.0.0.0/99")
 	page.Click("Review")
 	page.awaitProblem("Client 1", "99")
 	page.Audit("client-refused")

@@ -22,7 +22,6 @@ var unreachable = map[string]string{
 	// Edit changes the same settings, without sending the others.
 	"Apply":        "it replaces the whole configuration",
 	"SetNode":      "it has no dry run for the review",
-	"UpdateExport": "it replaces a whole export",
 	"UpdateGroup":  "it replaces a whole failover group",
 	"UpdateVolume": "it replaces a whole volume",
 

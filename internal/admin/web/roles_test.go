@@ -144,7 +144,7 @@ func TestPathsAreClassified(t *testing.T) {
 	// The paths in these types are those of exports and disks.
 	harmless := []string{
 		"Export", "Referral", "Dataset", "Snapshot", "QuotaUse", "ExportTrouble", "Reclaim", "Fields", "DiskStatus",
-		"FastStatus",
+		"FastStatus", "OuterExport",
 	}
 
 	seen := map[reflect.Type]bool{}

@@ -51,13 +51,37 @@ func (w Volumes) AddExport(ctx context.Context, name string, export config.Expor
 	return w.setExport(ctx, set, false /* dryRun */)
 }
 
+// OuterExport returns the export in which a new one would lie.
+func (w Volumes) OuterExport(
+	ctx context.Context, name string, options api.OuterExportOptions,
+) (api.OuterExport, error) {
+	_, volume, err := w.volume(ctx, name)
+	if err != nil {
+		return api.OuterExport{}, err
+	}
+	outer := volume.Spec.ExportOf(options.Path)
+	if outer == nil || outer.Path == options.Path {
+		return api.OuterExport{}, nil
+	}
+
+	export := config.NewExport(options.Path)
+	for _, match := range options.Clients {
+		export.Clients = append(export.Clients, config.Client{Match: match})
+	}
+	return api.OuterExport{Path: outer.Path, ShutOut: volume.Spec.ShutOut(&export)}, nil
+}
+
 // UpdateExport replaces the configuration of an export.
 func (w Volumes) UpdateExport(ctx context.Context, name string, request api.ExportRequest) (api.Change, error) {
+	if request.New && !request.DryRun {
+		return api.Change{}, invalid("new is only for a dry run: add the export with a POST request")
+	}
 	return w.setExport(ctx, &cluster.SetExport{
 		Volume: name,
 		Path:   request.Export.Path,
 		Export: &request.Export,
 		Base:   request.Base,
+		Add:    request.New,
 	}, request.DryRun)
 }
 
@@ -117,6 +141,10 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		change, err := w.dryRun(ctx, set.Base, cluster.Command{SetExport: set})
 		sharing := w.sharingAfter(ctx, &volume.Spec, set)
 		change.Warnings = append(w.exportWarnings(ctx, &volume.Spec, set, sharing), warnings...)
+		if set.Add {
+			change.PartOf = partOf(&volume.Spec, set, sharing)
+			change.DirectoryExists, _ = w.directoryExists(ctx, set.Volume, set.Path) // unknown counts as no
+		}
 		return change, err
 	}
 
@@ -135,11 +163,7 @@ func (w Volumes) shutOutWarnings(ctx context.Context, before *config.VolumeSpec,
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	question := peerapi.ExportsChange{Add: []string{export.Path}}
-	survey, err := onLeader(ctx, w.Env, peerapi.OpSurveyExports, before.Name, question)
-	if err == nil && len(survey.Existing) == 0 {
+	if exists, err := w.directoryExists(ctx, before.Name, export.Path); err == nil && !exists {
 		return nil
 	}
 
@@ -153,6 +177,22 @@ func (w Volumes) shutOutWarnings(ctx context.Context, before *config.VolumeSpec,
 		"volume %s: only its own client list applies in %s, so the other clients of %s (%s) can no longer use it. "+
 			"To keep their access, run `%s`",
 		before.Name, export.Path, before.ExportOf(export.Path).Path, api.List(matches), strings.Join(command, " "))}
+}
+
+// directoryExists asks the leader of the named volume whether there is a directory at path.
+func (w Volumes) directoryExists(ctx context.Context, name, path string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	survey, err := onLeader(ctx, w.Env, peerapi.OpSurveyExports, name, peerapi.ExportsChange{Add: []string{path}})
+	return len(survey.Existing) > 0, err
+}
+
+// partOf returns api.Change.PartOf for the export that set adds to the volume before.
+func partOf(before *config.VolumeSpec, set *cluster.SetExport, sharing config.Sharing) string {
+	if holder := before.Holder(set.Export, sharing); holder.Path != set.Path {
+		return holder.Path
+	}
+	return ""
 }
 
 // surveyed returns the part of a change to one export that directoryWarnings must examine.
@@ -267,9 +307,7 @@ func (w Volumes) commitExport(
 		after := *before
 		after.Exports = append(slices.Clone(before.Exports), *set.Export)
 		change.Mount = after.MountCommand(set.Path, w.serverNames(ctx, before.Name))
-		if holder := after.Holder(set.Export, sharing); holder.Path != set.Path {
-			change.PartOf = holder.Path
-		}
+		change.PartOf = partOf(before, set, sharing)
 	}
 
 	change.Warnings = w.exportWarnings(ctx, before, set, sharing)

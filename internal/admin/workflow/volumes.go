@@ -61,6 +61,7 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpExports, w.Exports),
 		apiserver.HandleNamed(api.OpExport, w.Export),
 		apiserver.HandleNamed(api.OpAddExport, w.AddExport),
+		apiserver.HandleNamed(api.OpOuterExport, w.OuterExport),
 		apiserver.HandleNamed(api.OpDeleteExport, w.DeleteExport),
 		apiserver.HandleNamed(api.OpUpdateExport, w.UpdateExport),
 		apiserver.HandleNamed(api.OpCreateSnapshot, w.CreateSnapshot),

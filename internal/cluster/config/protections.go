@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"holdfast/internal/wire/exportfs"
 )
@@ -56,14 +57,35 @@ func (v *VolumeSpec) LossWarnings(from, to *Export) []string {
 	return v.lossWarnings(from, to, lostProtections(apart, from, apart, to))
 }
 
+// admits starts the item of lostProtections for a client that only the destination admits.
+const admits = "admits "
+
 // lossWarnings puts a result of lostProtections into one warning, or returns nil if it is empty.
 func (v *VolumeSpec) lossWarnings(from, to *Export, lost []string) []string {
 	if len(lost) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf(
-		"volume %s: these settings of %s do not apply in %s: %s. If they should, set them for %[3]s too",
-		v.Name, from.Path, to.Path, join(lost))}
+
+	var clients, settings []string
+	for _, item := range lost {
+		if client, ok := strings.CutPrefix(item, admits); ok {
+			clients = append(clients, client)
+		} else {
+			settings = append(settings, item)
+		}
+	}
+
+	var parts []string
+	if len(clients) > 0 {
+		parts = append(parts, fmt.Sprintf("%s admits clients that %s does not list: %s",
+			to.Path, from.Path, join(clients)))
+	}
+	if len(settings) > 0 {
+		parts = append(parts, fmt.Sprintf(
+			"these settings of %s do not apply in %s: %s. If they should, set them for %[2]s too",
+			from.Path, to.Path, join(settings)))
+	}
+	return []string{fmt.Sprintf("volume %s: %s", v.Name, strings.Join(parts, "; and "))}
 }
 
 // NestingWarnings describes the protections that end at the boundary of a nested export in v,
@@ -266,7 +288,7 @@ func lostRestrictions(source, destination []Client) []string {
 
 		// No entry of the source is known to cover these clients. Host names are not resolved here,
 		// so any of the source's entries might apply to them, and all are compared.
-		lost = append(lost, "the client list (which lacks "+entry.Match.String()+")")
+		lost = append(lost, admits+entry.Match.String())
 		for _, origin := range origins {
 			compare(origin, entry)
 		}

@@ -25,7 +25,7 @@ func TestNestingWarnings(t *testing.T) {
 		"ro for *": func(_ *VolumeSpec, e *Export) {
 			e.Clients = append(e.Clients, Client{Match: "10.0.0.7", Options: []string{"insecure"}})
 		},
-		"the client list (which lacks *)": func(_ *VolumeSpec, e *Export) {
+		"admits *": func(_ *VolumeSpec, e *Export) {
 			e.Clients[0].Match = "10.0.0.0/24"
 		},
 		"the quota": func(_ *VolumeSpec, e *Export) {
@@ -54,6 +54,10 @@ func TestNestingWarnings(t *testing.T) {
 
 		inward := "of /a do not apply in /a/b/c: " + name + "."
 		outward := "of /a/b/c do not apply in /a: " + name + "."
+		if client, ok := strings.CutPrefix(name, admits); ok {
+			inward = "/a/b/c admits clients that /a does not list: " + client
+			outward = "/a admits clients that /a/b/c does not list: " + client
+		}
 		for change, c := range map[string]struct {
 			old, next *VolumeSpec
 			want      string

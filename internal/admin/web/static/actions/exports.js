@@ -1,9 +1,9 @@
 // The actions on exports and their clients.
 
 import { html } from "../base/lib.js";
-import { invalidField, op, schemas } from "../base/api.js";
+import { invalidField, op, schemas, usePoll } from "../base/api.js";
 import { noFlag, pairsText, withByteUnit } from "../base/fields.js";
-import { count, time } from "../base/format.js";
+import { count, list, time } from "../base/format.js";
 import { networks } from "../base/known.js";
 import { href } from "../base/route.js";
 import { Command, Name } from "../parts/parts.js";
@@ -94,36 +94,72 @@ export function unwritableWarning({ uid, mode, refer, clients = [] } = {}) {
 /** volumeField lets the user choose one of the given volumes. */
 export const volumeField = (volumes) => ({ ...noFlag, options: volumes.map(({ name }) => [name, name]) });
 
-function sendNewExport({ volume, ...added }, options) {
-  if (!options.dryRun) return op.AddExport.of(volume).call(added);
-
-  // AddExport has no dry run, but a change of the whole volume has.
-  function append(settings) {
-    settings.exports = [...(settings.exports ?? []), added];
-  }
-  return modifying(inVolume(volume), append).send(added, options);
+function sendNewExport({ volume, ...added }, { dryRun }) {
+  if (dryRun) return op.UpdateExport.of(volume).call({ export: added, new: true, dry_run: true });
+  return op.AddExport.of(volume).call(added);
 }
+
+/** ShutOut names the clients of an enclosing export that a new one lacks, and offers to add them. */
+function ShutOut({ values: { volume, path, clients = [] }, change }) {
+  const matches = clients.map(({ match }) => match);
+  const url = path && op.OuterExport.of(volume).url({ path, client: matches });
+  const { data: outer, error } = usePoll(url, { every: 0, keep: true });
+
+  // The answer may be that for the form as it was a moment ago.
+  const others = (url && !error && outer?.shut_out?.filter(({ match }) => !matches.includes(match))) || [];
+  const text =
+    `${path} lies in ${outer?.path}, and only its own client list applies there. ` +
+    `These clients of ${outer?.path} will have no access to it: ${list(others.map(clientText), 10)}.`;
+  const add = () => change({ clients: [...clients, ...others] });
+  const note = html`
+    <p class="note warn"><span><${Name} text=${text} /></span></p>
+    <p><button type="button" onClick=${add}>Add these clients</button></p>
+  `;
+  return html`<div class="stack" aria-live="polite">${others.length > 0 && note}</div>`;
+}
+
+const partOfText = (change) =>
+  change?.part_of && `its files stay in the snapshots, backups and quota of ${change.part_of}`;
 
 export const addExport = (volumes) => ({
   operation: op.AddExport,
   label: "Add an export",
   title: "Add an export",
   confirm: "Export",
-  effect: "the listed clients can mount this directory and everything below it. It is created if necessary",
-  warning: (values, before) => [lockWarning(values, before), unwritableWarning(values)],
+  effect: (_values, _before, plan) => [
+    "the listed clients can mount this directory and everything below it. It is created if necessary",
+    partOfText(plan),
+  ],
+  notice: ShutOut,
+  warning: (values, before, plan) => [
+    lockWarning(values, before),
+    !plan?.directory_exists && unwritableWarning(values),
+  ],
   destroys: (values, before) => lockWarning(values, before) && values.path,
   subject: ({ path }) => path,
   schema: schemas.Export,
   layout: {
     first: ["volume", "path", "clients", "uid", "mode"],
     omit: ["claim"],
-    fields: { ...exportFields, volume: volumeField(volumes), quota: { only: ["size"] } },
+    fields: {
+      ...exportFields,
+      volume: volumeField(volumes),
+      quota: { only: ["size"] },
+      audit: {
+        ...exportFields.audit,
+        options: [["", "As in the export around it, or off"], ["none", "Off"], ...exportFields.audit.options.slice(1)],
+      },
+    },
   },
   initial: newExport,
   preview: true,
   command: ({ volume, path }) => ["export", "add", volume, path],
   send: sendNewExport,
-  result: (change, { volume, path }) => [`volume ${volume} exports ${path}`, mountAdvice(change.mount)],
+  result: (change, { volume, path }) => [
+    `volume ${volume} exports ${path}`,
+    partOfText(change),
+    mountAdvice(change.mount),
+  ],
 });
 
 export const editExport = (volume, path) => ({

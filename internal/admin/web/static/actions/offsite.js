@@ -1,7 +1,7 @@
 // The actions on backups and mirrors.
 
 import { html } from "../base/lib.js";
-import { op, schemas } from "../base/api.js";
+import { invalidField, op, schemas } from "../base/api.js";
 import { noFlag } from "../base/fields.js";
 import { bytes, count, list, time } from "../base/format.js";
 import { Copy, Download } from "../parts/parts.js";
@@ -36,19 +36,32 @@ const backupFields = {
       key_file: { label: "Encryption" },
     },
   },
+  day_of_month: { hint: "For one backup a month, in the place of “Every”. A shorter month uses its last day." },
   keep: { label: "Backups to keep", hint: "The last ones, and the newest of so many days, weeks and months." },
 };
+
+/** sendingJob makes an action refuse two schedules itself, because the node would cite keys. */
+function sendingJob(action) {
+  function send(values, options) {
+    const { every, day_of_month } = values;
+    if (day_of_month && every && every !== schemas.BackupJob.properties.every["x-setting"].default) {
+      throw invalidField("day_of_month", "a job runs either monthly or at an interval: empty this field or “Every”");
+    }
+    return action.send(values, options);
+  }
+  return { ...action, send };
+}
 
 const backupEffect = "each backup reads a snapshot, so clients do not pause. Only the first one sends all data";
 
 export const addBackupJob = (volumes) => ({
-  ...addingTo("backups"),
+  ...sendingJob(addingTo("backups")),
   label: "Add a backup job",
   title: "Add a backup job",
   effect: backupEffect,
   schema: schemas.BackupJob,
   layout: {
-    first: ["volume", "name", "repository", "every", "keep", "rate"],
+    first: ["volume", "name", "repository", "every", "day_of_month", "keep", "rate"],
     fields: {
       ...backupFields,
       volume: volumeField(volumes),
@@ -73,14 +86,14 @@ export const addBackupJob = (volumes) => ({
 });
 
 export const editBackupJob = (volume, job) => ({
-  ...editing(inItem(inVolume(volume), "backups", "name", job)),
+  ...sendingJob(editing(inItem(inVolume(volume), "backups", "name", job))),
   label: "Edit",
   about: job,
   subject: job,
   title: `Edit backup job ${job}`,
   effect: [backupEffect, "to continue a repository that has other backups, add a new job instead"],
   schema: schemas.BackupJob,
-  layout: { first: ["every", "at", "keep", "rate"], omit: ["name"], fields: backupFields },
+  layout: { first: ["every", "day_of_month", "at", "keep", "rate"], omit: ["name"], fields: backupFields },
   command: ["backup", "set", volume, job],
 });
 
@@ -98,8 +111,13 @@ export const runBackup = (volume, job, full) => ({
   about: job && `with ${job}`,
   title: `Back up ${volume} now`,
   effect: "the backup reads a snapshot, so clients do not pause",
+  warning: (values) =>
+    values.full &&
+    "if the repository has lost backups, this accepts the loss: the job goes on without them, and the alert ends. " +
+      "It brings back no lost or damaged backup. If the storage is only unmounted or can be restored, do that first",
   fixed: { job },
   initial: { full },
+  layout: { fields: { full: { label: "Full, and accept any loss of earlier backups" } } },
   command: ["backup", "run", volume, job],
   result: ({ name, files, added_bytes }) =>
     `backup ${name} has ${count(files, "file")}, and added ${bytes(added_bytes)}`,

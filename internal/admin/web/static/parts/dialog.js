@@ -5,6 +5,7 @@
 //   title       the heading of the dialog, and `confirm`, the text of its button
 //   effect      a sentence or a list of them that says what clients will notice
 //   warning     the same for what can be lost
+//   notice      a component below the form. It gets the `values`, and `change`, which sets some
 //   destroys    the name that the user has to type
 //   command     the words of the equivalent command, or false if there is none. The flags for the
 //               fields follow by themselves
@@ -28,7 +29,7 @@
 //   worksAlone  set if the button stays enabled on a node that reaches no other
 //
 // The properties effect, warning, destroys, subject, command and takesSecrets may be functions of
-// the values and of the values before the edit.
+// the values, the values before the edit, and the result of the dry run.
 
 import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "../base/lib.js";
 import { op, refresh, usePoll } from "../base/api.js";
@@ -246,7 +247,7 @@ function Steps({ action, close, onBusy }) {
   const values = valueOf(form, draft) ?? {};
   const before = (action.edits && valueOf(form, firstDraft)) || {};
   const secrets = newSecrets(form, draft);
-  const property = (name) => (typeof action[name] === "function" ? action[name](values, before) : action[name]);
+  const property = (name) => (typeof action[name] === "function" ? action[name](values, before, plan) : action[name]);
   const hasFields = form.children.length > 0;
   const needsReview = action.preview && !plan;
   const harmful = plan?.changes?.some((change) => change.danger);
@@ -308,12 +309,17 @@ function Steps({ action, close, onBusy }) {
   // The browser cannot point at an invalid field that is folded away.
   const unfold = (event) => event.target.closest("details")?.setAttribute("open", "");
   const unchanged = plan && action.edits && !plan.changes;
+  function change(changed) {
+    const next = draftOf(form, changed);
+    setDraft({ ...draft, ...Object.fromEntries(Object.keys(changed).map((key) => [key, next[key]])) });
+  }
   const fields =
     !plan &&
     hasFields &&
     html`
       <fieldset class="fields" disabled=${busy}>
         <${Problems.Provider} value=${problems}><${Fields} field=${form} value=${draft} onInput=${setDraft} /><//>
+        ${action.notice && html`<${action.notice} values=${values} change=${change} />`}
       </fieldset>
     `;
   const confirmation =

@@ -24,16 +24,59 @@ import {
 } from "../parts/parts.js";
 import { Search, Table } from "../parts/table.js";
 import { addExport, clientText, editExport, removeExport, setQuota } from "../actions/exports.js";
-import { scheduleSnapshots, takeSnapshot } from "../actions/snapshots.js";
-import { Snapshots, scheduleText } from "./snapshots.js";
+import { Snapshots, maySeparate, scheduleText, snapshotActions } from "./snapshots.js";
 
-/** useExports polls the exports of all volumes, or of the named one. Each gets its `volume`. */
-export function useExports(only) {
-  const config = useConfig();
-  const volumes = config.data?.spec.volumes?.filter(({ name }) => !only || name === only) ?? [];
-  const exportsOf = ({ name, exports }) => (exports ?? []).map((settings) => ({ ...settings, volume: name }));
-  return { ...config, data: useMemo(() => config.data && volumes.flatMap(exportsOf), [config.data]) };
+/** above returns the directories that enclose a path, the innermost first. */
+function above(path) {
+  const parent = path.slice(0, path.lastIndexOf("/")) || "/";
+  return path === "/" ? [] : [parent, ...above(parent)];
 }
+
+/** rowsOf returns a volume's exports. `mayShare` marks those whose files may be another's. */
+function rowsOf({ name, exports = [] }) {
+  const paths = new Set(exports.map(({ path }) => path));
+  const mayShare = ({ path, claim, refer, snapshots }) =>
+    !claim && !refer && !snapshots && above(path).some((outer) => paths.has(outer));
+  return exports.map((settings) => ({ ...settings, volume: name, mayShare: mayShare(settings) }));
+}
+
+/** withHolders settles `mayShare` in a volume's rows: an export shares if it has no dataset. */
+function withHolders(rows, datasets) {
+  const byPath = (items) => new Map(items.map((item) => [item.path, item]));
+  const [exports, own] = [byPath(rows), byPath(datasets)];
+  return rows.map((row) => {
+    if (!row.mayShare) return row;
+    const path = !own.has(row.path) && above(row.path).find((outer) => own.has(outer) && exports.has(outer));
+    const holder = path && { ...exports.get(path), mayShare: false, dataset: own.get(path) };
+    return { ...row, mayShare: false, holder };
+  });
+}
+
+/**
+ * useExports polls the exports of all volumes, or of the named one. Each gets its `volume`. One
+ * whose files are in the snapshots, backups and quota of another gets that as its `holder`.
+ */
+export function useExports(only) {
+  const { status } = useContext(Cluster);
+  const config = useConfig();
+  const volumes = useMemo(
+    () => config.data && (config.data.spec.volumes ?? []).filter(({ name }) => !only || name === only).map(rowsOf),
+    [config.data, only],
+  );
+
+  const isServed = (name) => status.volumes?.some((volume) => volume.name === name && volume.serving);
+  const asked = volumes?.filter((rows) => rows.some((row) => row.mayShare) && isServed(rows[0].volume)) ?? [];
+  const urls = asked.map((rows) => op.Datasets.of(rows[0].volume).url());
+  const datasets = usePoll(urls, { every: 30 }).data;
+  function settled(rows) {
+    const known = datasets?.[asked.indexOf(rows)];
+    return known ? withHolders(rows, known) : rows;
+  }
+  return { ...config, data: useMemo(() => volumes?.flatMap(settled), [volumes, datasets]) };
+}
+
+const withHolder = ({ volume, holder }) =>
+  holder && html`with <${ExportLink} volume=${volume} path=${holder.path} />`;
 
 const clientsText = ({ clients }, most) => list((clients ?? []).map(clientText), most);
 
@@ -71,8 +114,11 @@ const clientsColumn = { heading: "Clients", cell: (row) => html`<${Name} text=${
 const usageColumn = (heading, key, format, usageOf) => ({
   heading,
   kind: "number",
-  cell: (row) =>
-    usageOf(row) && html`<${Used} used=${usageOf(row).used[key]} limit=${usageOf(row).limit[key]} format=${format} />`,
+  cell(row) {
+    const usage = usageOf(row);
+    if (!usage) return withHolder(row);
+    return html`<${Used} used=${usage.used[key]} limit=${usage.limit[key]} format=${format} />`;
+  },
   sort: (row) => usageOf(row)?.used[key] ?? 0,
 });
 
@@ -81,12 +127,12 @@ const usageColumns = (usageOf) => [
   usageColumn("Files", "files", number, usageOf),
 ];
 
-function exportActions({ volume, path, clients }) {
+function exportActions(row) {
+  const { volume, path, clients } = row;
   const removed = clients === undefined;
   if (removed) return [{ ...removeExport(volume, path), label: "Delete its files", initial: { delete_data: true } }];
-  return [editExport, setQuota, scheduleSnapshots, takeSnapshot, removeExport].map((actionOf) =>
-    actionOf(volume, path),
-  );
+  const quota = maySeparate(row) && setQuota(volume, path);
+  return [editExport(volume, path), quota, ...snapshotActions(row), removeExport(volume, path)];
 }
 
 /** ExportTable is a searchable section with polled exports. */
@@ -139,7 +185,7 @@ function Owners({ volume, path }) {
 }
 
 function Export({ row }) {
-  const { volume, path, dataset } = row;
+  const { volume, path, dataset, holder } = row;
   const may = useRights();
   const described = usePoll(op.Volume.of(volume).url(), { every: 0 }).data;
   const mount = described?.mounts?.[described.spec.exports.findIndex((other) => other.path === path)];
@@ -148,7 +194,9 @@ function Export({ row }) {
     ["Clients", row.clients?.map((client) => html`<div><${Name} text=${clientText(client)} /></div>`)],
     ["Stored", dataset && html`<${Used} used=${dataset.used.bytes} limit=${dataset.limit.bytes} />`],
     ["Files", dataset && html`<${Used} used=${dataset.used.files} limit=${dataset.limit.files} format=${number} />`],
-    ["Snapshots", scheduleText(row)],
+    ["Usage and quota", withHolder(row)],
+    ["Snapshots", html`<${Name} text=${scheduleText(row)} />`],
+    ["Backups", withHolder(row)],
     ["Rate limit", pairsText(row.limit)],
     ["Audit log", row.audit ?? "off"],
     ["To mount it", mount && !row.claim && html`<${Command} text=${mount} />`],
@@ -159,8 +207,8 @@ function Export({ row }) {
   `;
   return html`
     <${Section} title=${html`Export <${Name} text=${path} />`} tools=${tools}><${Facts} facts=${facts} /><//>
-    <${Snapshots} volume=${volume} path=${path} />
-    <${Owners} volume=${volume} path=${path} />
+    <${Snapshots} row=${row} />
+    ${!holder && html`<${Owners} volume=${volume} path=${path} />`}
   `;
 }
 

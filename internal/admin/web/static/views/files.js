@@ -35,7 +35,7 @@ export function ChooseExport({ volume }) {
   const columns = [
     { heading: "Export", cell: link, sort: (row) => row.path },
     !volume && volumeColumn,
-    { heading: "Snapshots", cell: scheduleText },
+    { heading: "Snapshots", cell: (row) => html`<${Name} text=${scheduleText(row)} />` },
   ];
   return html`
     <${ExportTable} title="Which export had the file?" poll=${poll} columns=${columns}
@@ -135,17 +135,16 @@ function Listing({ volume, listing, source }) {
   `;
 }
 
-/** useExportOf returns the path of the innermost export that contains a path. */
+/** useExportOf returns the innermost export that contains a path. */
 function useExportOf(volume, path) {
   const contains = (root) => `${unquoted(path)}/`.startsWith(root.replace(/\/?$/, "/"));
   return useExports(volume)
-    .data?.map((row) => row.path)
-    .filter(contains)
-    .toSorted()
+    .data?.filter((row) => contains(row.path))
+    .toSorted((a, b) => a.path.length - b.path.length)
     .at(-1);
 }
 
-function Directory({ volume, root, parameters: { path, snapshot, job, backup, match = "", after } }) {
+function Directory({ volume, root, holder, parameters: { path, snapshot, job, backup, match = "", after } }) {
   const source = { snapshot, job, backup };
   const options = { path, ...source, match, after, deleted: !snapshot && !job, limit: 200 };
   const backups = usePoll(job && op.Backups.of(volume.name).url({ job }), onRequest);
@@ -172,7 +171,7 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
     <${Section} title=${title} tools=${restorable && restore}>
       <div class="heading">
         <div class="tools filters">
-          <${SourcePicker} volume=${volume} root=${root} backups=${backups} source=${source} />
+          <${SourcePicker} volume=${volume} root=${holder ?? root} backups=${backups} source=${source} />
         </div>
         <form class="tools" onSubmit=${search}>
           <${Search} label="Name or full path" value=${typed} onInput=${setTyped} /><button>Find</button>
@@ -251,10 +250,13 @@ export function Files({ volume }) {
   const { parameters } = useRoute();
   const onlyExport = volume.export_count === 1 ? volume.exports[0] : undefined;
   const path = parameters.path ?? onlyExport;
-  const root = useExportOf(volume.name, path);
+  const within = useExportOf(volume.name, path);
   if (!may(op.Files)) return notAllowed;
   if (!path) return html`<${ChooseExport} volume=${volume} />`;
 
   const View = parameters.versions ? Versions : Directory;
-  return html`<${View} key=${path} volume=${volume} root=${root} parameters=${{ ...parameters, path }} />`;
+  return html`
+    <${View} key=${path} volume=${volume} root=${within?.path} holder=${within?.holder?.path}
+      parameters=${{ ...parameters, path }} />
+  `;
 }

@@ -8,19 +8,20 @@ import { Act, actionsColumn } from "../parts/dialog.js";
 import { Badge, Cluster, ExportLink, Name, Polled, Prose, Section, useRights, useConfig } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
 import * as offsite from "../actions/offsite.js";
-import { cancelRestore, scheduleSnapshots, sourceText, takeSnapshot } from "../actions/snapshots.js";
+import { cancelRestore, sourceText, takeSnapshot } from "../actions/snapshots.js";
 import { ExportTable, exportColumn, useExports, volumeColumn } from "./exports.js";
-import { scheduleText } from "./snapshots.js";
+import { scheduleText, snapshotActions } from "./snapshots.js";
 
 export function Schedules({ volume }) {
   const zone = useConfig().data?.spec.time_zone ?? "UTC";
-  const schedule = (row) => (row.snapshots ? scheduleText(row) : html`<${Badge} word="no schedule" />`);
-  const actionsOf = (row) => [scheduleSnapshots(row.volume, row.path), takeSnapshot(row.volume, row.path)];
+  const hasNone = ({ snapshots, holder, mayShare }) => !snapshots && !holder && !mayShare;
+  const schedule = (row) =>
+    hasNone(row) ? html`<${Badge} word="no schedule" />` : html`<${Name} text=${scheduleText(row)} />`;
   const columns = [
     exportColumn,
     !volume && volumeColumn,
     { heading: "Keeps", cell: schedule, sort: scheduleText },
-    actionsColumn((row) => row.path, actionsOf),
+    actionsColumn((row) => row.path, snapshotActions),
   ];
   return html`
     <${ExportTable} title="Snapshot schedules" poll=${useExports(volume?.name)} columns=${columns}
