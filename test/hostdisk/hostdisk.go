@@ -5,6 +5,7 @@ package hostdisk
 import (
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 
 	"holdfast/internal/storage/vfs"
@@ -18,6 +19,11 @@ var (
 // Crowded reports whether the output of `holdfast status` warns of a disk that other programs are
 // filling. only says that there is no other alert.
 func Crowded(status string) (crowded, only bool) {
+	// With --nagios, each line after the first is an alert.
+	if first, alerts, ok := strings.Cut(strings.TrimSpace(status), "\n"); ok && strings.HasPrefix(first, "HOLDFAST ") {
+		status = "  ! " + strings.ReplaceAll(alerts, "\n", "\n  ! ")
+	}
+
 	count := len(crowdedAlert.FindAllString(status, -1))
 	return count > 0, count > 0 && count == len(anyAlert.FindAllString(status, -1))
 }
