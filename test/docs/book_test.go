@@ -315,7 +315,7 @@ func (i *interrupter) Write(p []byte) (int, error) {
 
 // follow runs the commands of some pages on new machines.
 func follow(t *testing.T, pages ...string) {
-	book := &book{t: t, dir: hostdisk.TempDir(t), bin: os.Getenv(hubEnv)}
+	book := &book{t: t, dir: t.TempDir(), bin: os.Getenv(hubEnv)}
 	defer book.close()
 	book.fresh()
 
