@@ -2,7 +2,11 @@ package volume
 
 import (
 	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
 	"path"
+	"slices"
 	"testing"
 
 	"holdfast/internal/base/cause"
@@ -86,8 +90,9 @@ func TestSharedExportStaysInOuterDataset(t *testing.T) {
 	quota := exportfs.Quota{Total: exportfs.Usage{Bytes: used.Bytes + 1<<20}}
 	node.exportSpecs(schema.ExportSpec{Path: "/home", Quota: quota},
 		schema.ExportSpec{Path: "/home/ann/web", MayShare: true})
-	if info := node.dataset("/home"); info.Usage != used || info.Problem != "" || node.v.HasWork() {
-		t.Errorf("the outer dataset is %+v, want it unchanged with the usage %v, and no work", info, used)
+	node.settle()
+	if info := node.dataset("/home"); info.Usage != used || info.Problem != "" {
+		t.Errorf("the outer dataset is %+v, want it unchanged with the usage %v", info, used)
 	}
 	if status := node.put("/home/ann/web/large", 0, noise(1, 2<<20)); status != nfsstatus.ErrNoSpace {
 		t.Errorf("a write beyond the outer quota: got %v, want ErrNoSpace", status)
@@ -161,10 +166,12 @@ func TestSubtreeCheck(t *testing.T) {
 			inner:               nfsstatus.ErrStale,
 			inner + "/sub":      nfsstatus.ErrStale,
 			inner + "/sub/page": nfsstatus.ErrStale,
+			inner + "/index":    nfsstatus.ErrStale,
 		}
 		if mayShare {
 			node.snapshot(outer, "s")
-			wants["/home/.snapshot/s/plain"] = nfsstatus.OK
+			wants["/home/.snapshot"] = nfsstatus.OK
+			wants["/home/.snapshot/s/ann/web/index"] = nfsstatus.ErrStale
 			wants["/home/.snapshot/s/ann/web/sub"] = nfsstatus.ErrStale
 			wants["/home/.snapshot/s/ann/web/sub/page"] = nfsstatus.ErrStale
 			wants[inner+"/sub/.snapshot"] = nfsstatus.ErrStale
@@ -296,4 +303,174 @@ func TestSuccessorKeepsSubtreeCheck(t *testing.T) {
 	if got, err := next.v.Sharing([]string{inner}); err != nil || len(got) != 1 {
 		t.Errorf("got the sharing exports %v, %v; want %s", got, err, inner)
 	}
+}
+
+// TestSubtreeCheckWithHardLinks changes names at random before a directory is exported, while its
+// files are being marked, and afterward.
+func TestSubtreeCheckWithHardLinks(t *testing.T) {
+	for seed := range uint64(20) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			const outer, inner = "/home", "/home/ann/web"
+			node := newSharingSite(t)
+			node.v.base.StepRecords = 4
+			model := &linkModel{site: node, rnd: rand.New(rand.NewPCG(seed, 0)), names: map[string]schema.Ino{}}
+
+			for range 80 {
+				model.change(model.pick(outer, inner), model.pick(outer, inner))
+			}
+			old := map[schema.Ino][]byte{}
+			for name, ino := range model.names {
+				old[ino] = node.handleOf(outer, name)
+			}
+
+			node.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(
+				[]schema.ExportSpec{{Path: outer}, {Path: inner, MayShare: seed%2 == 0}})}, nil)
+			for node.v.HasWork() {
+				model.change(inner, inner)
+				node.step()
+			}
+			node.open()
+
+			exportOf := func(name string) string {
+				if exportfs.IsBelow(name, inner) {
+					return inner
+				}
+				return outer
+			}
+			type use struct {
+				export string
+				ino    schema.Ino
+			}
+			current := map[use][]byte{}
+			for name, ino := range model.names {
+				current[use{exportOf(name), ino}] = node.handleOf(exportOf(name), name)
+			}
+
+			for range 60 {
+				export := model.pick(outer, inner)
+				model.change(export, export)
+				for name, ino := range model.names {
+					if handle := current[use{exportOf(name), ino}]; handle != nil {
+						node.wantResolved("the open file "+name, handle, nfsstatus.OK)
+					}
+					if old[ino] != nil && current[use{inner, ino}] != nil {
+						node.wantResolved("the outer export's old handle of "+name, old[ino], nfsstatus.ErrStale)
+					}
+				}
+			}
+			check(t, node.v.CheckRecords())
+		})
+	}
+}
+
+// linkModel makes random changes to the names of files, in directories that come and go.
+type linkModel struct {
+	site  *site
+	rnd   *rand.Rand
+	names map[string]schema.Ino
+	dirs  []string
+	count int
+}
+
+func (m *linkModel) pick(choices ...string) string { return choices[m.rnd.IntN(len(choices))] }
+
+// change does something to a directory at the top of from. Any new name is below to.
+func (m *linkModel) change(from, to string) {
+	m.count++
+	source := m.dirIn(from)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(m.names)), func(name string) bool {
+		return path.Dir(name) != source
+	})
+	target := fmt.Sprintf("%s/f%d", m.dirIn(to), m.count)
+
+	switch choice := m.rnd.IntN(10); {
+	case choice < 2 || len(names) == 0:
+		m.site.ok(m.site.put(target, 0, nil))
+		m.names[target] = m.site.inodeAt(target).Ino
+	case choice < 6:
+		name := m.pick(names...)
+		m.site.hardLink(name, target)
+		m.names[target] = m.names[name]
+	case choice < 7:
+		name := m.pick(names...)
+		m.site.ok(m.site.move(name, target))
+		m.names[target] = m.names[name]
+		delete(m.names, name)
+	case choice < 8:
+		name := m.pick(names...)
+		m.site.unlink(name)
+		delete(m.names, name)
+	default:
+		for _, name := range names {
+			m.site.unlink(name)
+			delete(m.names, name)
+		}
+		m.site.unlink(source)
+		m.dirs = slices.DeleteFunc(m.dirs, func(dir string) bool { return dir == source })
+	}
+}
+
+// dirIn returns one of three directories in top, and creates it if necessary.
+func (m *linkModel) dirIn(top string) string {
+	dir := fmt.Sprintf("%s/d%d", top, m.rnd.IntN(3))
+	if !slices.Contains(m.dirs, dir) {
+		m.site.ok(m.site.put(dir+"/temporary", 0, nil))
+		m.site.unlink(dir + "/temporary")
+		m.dirs = append(m.dirs, dir)
+	}
+	return dir
+}
+
+func TestLaterExportRevokesLinkedHandles(t *testing.T) {
+	node := newSharingSite(t)
+	node.hardLink("/home/ann/web/index", "/home/ann/index")
+	node.share("/home/ann/web")
+	node.settle()
+	linked := node.handleOf("/home", "/home/ann/index")
+	node.wantResolved("a file with a name in both exports", linked, nfsstatus.OK)
+
+	node.share("/home/ann/web", "/home/ann")
+	node.wantResolved("that file when both names are in other exports", linked, nfsstatus.ErrStale)
+}
+
+func TestMovedDirectoryIsMarked(t *testing.T) {
+	const inner = "/home/ann/web"
+	node := newSharingSite(t)
+	node.hardLink(inner+"/sub/page", "/home/page")
+	node.unlink("/home/page")
+	old := node.handleOf("/home", inner+"/sub/page")
+	node.ok(node.put(inner+"/late/file", 0, nil))
+	node.ok(node.move(inner+"/sub", inner+"/late/sub"))
+
+	// The directory moves from where the job has not been to where it has.
+	node.v.base.StepRecords = 2
+	node.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(
+		[]schema.ExportSpec{{Path: "/home"}, {Path: inner, MayShare: true}})}, nil)
+	node.step()
+	node.step()
+	node.ok(node.move(inner+"/late/sub", inner+"/sub"))
+	node.settle()
+	node.wantResolved("an old handle of the outer export", old, nfsstatus.ErrStale)
+}
+
+func TestMirrorMovesHardLinksOutOfSharedExport(t *testing.T) {
+	const inner = "/home/ann/web"
+	source := newSharingSite(t)
+	source.hardLink(inner+"/sub/page", inner+"/sub/other")
+	source.hardLink(inner+"/index", "/home/ann/index")
+	source.snapshot("/home", "first")
+
+	mirror := newSite(t)
+	mirror.upgrade()
+	mirror.share(inner)
+	mirror.receiveHome(source, "", "first", true /* mirror */)
+	file := mirror.handleOf(inner, inner+"/sub/page")
+	index := mirror.handleOf(inner, inner+"/index")
+
+	source.ok(source.move(inner+"/index", "/home/index"))
+	source.ok(source.move(inner+"/sub", "/home/moved"))
+	source.snapshot("/home", "second")
+	mirror.receiveHome(source, "first", "second", true /* mirror */)
+	mirror.wantResolved("a file whose directory has left", file, nfsstatus.ErrStale)
+	mirror.wantResolved("a file that has left", index, nfsstatus.ErrStale)
 }

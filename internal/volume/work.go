@@ -108,6 +108,8 @@ func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool
 	case schema.JobAssign:
 		queue := schema.JobKey{Kind: schema.QueueAssign, Dataset: job.Dataset}
 		return worker.Drain(queue, position, worker.AssignEntries), nil
+	case schema.JobMark:
+		return worker.Drain(schema.JobKey{Kind: schema.QueueMark}, position, worker.MarkEntries), nil
 	case schema.JobLinks:
 		return worker.CheckLinks(job.Dataset, position), nil
 	case schema.JobRetire:

@@ -36,6 +36,19 @@ func (w *Worker) AssignEntries(key schema.JobKey, cookie *uint64) (done bool) {
 	return done
 }
 
+// MarkEntries prepares the next page of files of the directory key.ID for the subtree check,
+// starting at cookie, which it advances. It reports whether the directory is finished.
+func (w *Worker) MarkEntries(key schema.JobKey, cookie *uint64) (done bool) {
+	dir, status := w.tx.Newest(key.ID)
+	if status != nfsstatus.OK {
+		return true // The directory has been removed since it was queued.
+	}
+
+	page, done := w.nextEntries(dir.Ino, cookie)
+	w.tx.MarkEntries(dir, page)
+	return done
+}
+
 // splittable reports whether the directory inode can become the root of a dataset.
 func (dm *Manager) splittable(inode *schema.Inode) bool {
 	dataset := dm.tx.Datasets.Get(inode.Dataset)

@@ -29,6 +29,7 @@ func (t *Tree) dropLink(inode *schema.Inode) {
 func (t *Tree) Dispose(inode *schema.Inode) {
 	if inode.Type != schema.TypeDir && t.inUse(inode) {
 		t.tx.Orphans[inode.Ino] = true
+		t.tx.MarkOrphan(inode)
 	} else {
 		t.free(inode)
 	}

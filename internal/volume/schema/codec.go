@@ -258,6 +258,10 @@ const (
 	inodeTrimming = 32
 	inodeACLs     = 64  // the lengths of the access ACL and the default ACL
 	inodeSerial   = 128 // the serial
+
+	// The type's byte has one more flag, for a uvarint after those of the second flags. It is set
+	// only from clusterversion.SharedDatasets on.
+	inodeExportRoot = 128
 )
 
 // flagIf returns flag if set is true, and otherwise 0.
@@ -298,7 +302,8 @@ const UsualInodeBytes = InodeFixedBytes + 40
 // AppendInode is like EncodeInode, but appends to record.
 func AppendInode(record []byte, inode *Inode) []byte {
 	flags, secondFlags := inode.recordFlags()
-	record = append(record, inodeVersion, flags, byte(inode.Type), secondFlags)
+	typeAndFlag := byte(inode.Type) | flagIf(inode.ExportRoot != 0, inodeExportRoot)
+	record = append(record, inodeVersion, flags, typeAndFlag, secondFlags)
 	for _, field := range [...]uint32{inode.Gen, inode.Mode, inode.Nlink, inode.UID, inode.GID} {
 		record = binary.BigEndian.AppendUint32(record, field)
 	}
@@ -309,6 +314,9 @@ func AppendInode(record []byte, inode *Inode) []byte {
 
 	record = inode.appendOptional(record)
 	record = inode.appendSharing(record, secondFlags)
+	if inode.ExportRoot != 0 {
+		record = AppendUvarints(record, uint64(inode.ExportRoot))
+	}
 
 	if secondFlags&inodeACLs != 0 {
 		record = AppendUvarints(record, uint64(len(inode.ACL)), uint64(len(inode.DefaultACL)))
@@ -374,6 +382,9 @@ func DecodeInode(ino Ino, record []byte) (*Inode, error) {
 		return nil, err
 	}
 	rest, ok := inode.decodeSharing(secondFlags, rest)
+	if ok && record[2]&inodeExportRoot != 0 {
+		rest, ok = CutUvarints(rest, (*uint64)(&inode.ExportRoot))
+	}
 	if !ok {
 		return nil, fmt.Errorf("%w: inode %d: the record is truncated", content.ErrCorrupt, ino)
 	}
@@ -405,7 +416,7 @@ func decodeFixedFields(ino Ino, record []byte) *Inode {
 
 	return &Inode{
 		Ino:  ino,
-		Type: FileType(record[2]),
+		Type: FileType(record[2] &^ inodeExportRoot),
 
 		Gen:   u32(0),
 		Mode:  u32(1),

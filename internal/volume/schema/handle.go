@@ -54,8 +54,11 @@ type Handles struct {
 	exports   []Export // sorted by ID
 	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
-	// subtreeChecked holds the IDs for which ChecksSubtree is true.
-	subtreeChecked map[uint32]bool
+	// subtreeChecked holds the IDs for which ChecksSubtree is true. The value is the latest Since of
+	// the export and those with SubtreeCheck in it.
+	subtreeChecked map[uint32]uint64
+	// checkedRoots holds the paths of the same exports, keyed by the inode of their directory.
+	checkedRoots map[Ino]string
 	// Quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
 	Quotas map[Ino]*exportfs.Quota
 	// traits holds the traits that are not zero, by export ID.
@@ -82,7 +85,7 @@ func (s *Handles) With(exports []Export) *Handles {
 	next := *s
 	next.exports = sortedByID(exports)
 	next.inner = innerExports(exports)
-	next.subtreeChecked = next.findSubtreeChecked()
+	next.findSubtreeChecked()
 
 	next.Quotas = map[Ino]*exportfs.Quota{}
 	next.traits = map[uint32]*exportfs.Traits{}
@@ -145,29 +148,46 @@ func innerExports(exports []Export) map[Ino]Export {
 	return inner
 }
 
-// findSubtreeChecked returns the IDs of the exports with Export.SubtreeCheck, and of those that
-// enclose them.
-func (s *Handles) findSubtreeChecked() map[uint32]bool {
-	checked := map[uint32]bool{}
+// findSubtreeChecked fills subtreeChecked and checkedRoots with the exports that have
+// Export.SubtreeCheck, and those that enclose them.
+func (s *Handles) findSubtreeChecked() {
+	s.subtreeChecked = map[uint32]uint64{}
+	s.checkedRoots = map[Ino]string{}
+	add := func(export *Export, innerSince uint64) {
+		s.subtreeChecked[export.ID] = max(s.subtreeChecked[export.ID], export.Since, innerSince)
+		s.checkedRoots[export.Root] = export.Path
+	}
+
 	for i := range s.exports {
 		export := &s.exports[i]
 		if !export.SubtreeCheck {
 			continue
 		}
 
-		checked[export.ID] = true
+		add(export, export.Since)
 		for dir := range Ancestors(export.Path) {
 			if outer, ok := s.Export(exportfs.ID(dir)); ok && outer.Path == dir {
-				checked[outer.ID] = true
+				add(&outer, export.Since)
 			}
 		}
 	}
-	return checked
 }
 
 // ChecksSubtree reports whether a handle of the export is valid only while its file lies in that
 // export. Other exports need no such check, because no file leaves them while it has a handle.
-func (s *Handles) ChecksSubtree(export uint32) bool { return s.subtreeChecked[export] }
+func (s *Handles) ChecksSubtree(export uint32) bool {
+	_, checks := s.subtreeChecked[export]
+	return checks
+}
+
+// ChecksAnySubtree reports whether ChecksSubtree is true for any export.
+func (s *Handles) ChecksAnySubtree() bool { return len(s.subtreeChecked) > 0 }
+
+// CheckedRoot returns the path of the export whose directory is ino, if ChecksSubtree is true for it.
+func (s *Handles) CheckedRoot(ino Ino) (path string, ok bool) {
+	path, ok = s.checkedRoots[ino]
+	return path, ok
+}
 
 // Nested reports whether any export is nested in another.
 func (s *Handles) Nested() bool { return len(s.inner) > 0 }
@@ -274,6 +294,9 @@ func (s *Handles) since(h Handle) (uint64, bool) {
 		// Mounts must survive a change of the export's scope; see Handles.
 		return 0, true
 	}
+	if h.Unchecked() {
+		return max(export.Since, s.subtreeChecked[h.Export]), true
+	}
 	return export.Since, true
 }
 
@@ -320,10 +343,15 @@ type Handle struct {
 	// Via is the export of the volume's predecessor (Predecessor.Export) that the client has
 	// mounted, or 0. It is passed on to all handles that the client gets through this one.
 	Via uint16
-	// Linked exempts the handle from the subtree check. The file was found in the export, although
-	// Inode.Parent leads elsewhere, because it has or had hard links on both sides of a boundary.
+	// Linked means that the file was found in the export although the subtree check places it
+	// elsewhere, because it has or had hard links on both sides of a boundary.
 	Linked bool
 }
+
+// Unchecked reports whether the subtree check cannot tell if the handle's file is in its export.
+// That includes snapshots, whose files cannot get an Inode.ExportRoot. The seal of such a handle
+// makes it stale whenever an existing directory of its export becomes an export itself.
+func (h Handle) Unchecked() bool { return h.Linked || h.Ino.IsVirtual() && h.Ino.SnapshotNumber() != 0 }
 
 // IsNative reports whether b has the form of a handle that a volume makes itself.
 func IsNative[B string | []byte](b B) bool { return len(b) == HandleBytes && b[0] == handleVersion }

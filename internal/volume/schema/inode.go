@@ -67,6 +67,9 @@ type Inode struct {
 	// entry that made the last one.
 	Change uint64
 	Parent Ino // of a directory: "..", and the root is its own parent. Otherwise a hint where the file has a name
+	// ExportRoot takes the place of Parent in the subtree check, for a file whose Parent may be
+	// wrong. It is the directory of an export in which the file has a name, or 0.
+	ExportRoot Ino
 	// Entries counts a directory's entries, excluding "." and "..".
 	Entries uint64
 	Target  string // symbolic links

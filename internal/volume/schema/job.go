@@ -21,12 +21,14 @@ const (
 	JobSweep    JobKind = 5 // empties the dataset's QueueLoose, and then ends its transfer
 	JobRetire   JobKind = 6 // drops the handles of the predecessor; Dataset is 0
 	JobOrphans  JobKind = 7 // frees the orphans of the grace period or of an overloaded entry; Dataset is 0
+	JobMark     JobKind = 8 // empties QueueMark; Dataset is 0
 
 	// The other kinds are the items of queues.
 	FirstQueue  JobKind = 16
 	QueueAssign JobKind = 16 // the entries of the directory ID must join the dataset
 	QueueLoose  JobKind = 17 // the inode ID has no name, and a transfer may give it one
 	QueuePatch  JobKind = 18 // the extent at block N of the file ID has a patch; Dataset is 0
+	QueueMark   JobKind = 19 // the files below the directory ID may lack their ExportRoot; Dataset is 0
 )
 
 // JobKey identifies a job or an item of a queue.

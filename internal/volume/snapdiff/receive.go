@@ -440,12 +440,12 @@ func (in *receiver) countLink(dir, inode *schema.Inode) {
 	dir = new(*dir)
 	inode = new(*inode)
 	dir.Entries++
-	inode.Parent = dir.Ino
 	if inode.Type == schema.TypeDir {
 		dir.Nlink++
 	} else {
 		inode.Nlink++
 	}
+	in.tx.SetParent(inode, dir)
 
 	in.tx.Revise(dir)
 	in.tx.Revise(inode)

@@ -211,7 +211,7 @@ func (sets *Datasets) MayJoin(inode, dir *schema.Inode) bool {
 // Join makes dir the parent of inode, an unpublished copy that has a name there, and moves inode to
 // the dataset of dir if it can. It reports whether inode has changed datasets.
 func (sets *Datasets) Join(inode, dir *schema.Inode) bool {
-	inode.Parent = dir.Ino
+	sets.tx.SetParent(inode, dir)
 	if inode.Dataset == dir.Dataset {
 		return false
 	}

@@ -1,7 +1,10 @@
 package txn
 
 import (
+	"cmp"
+
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -12,14 +15,21 @@ import (
 // up to the nearest export. All other handles stay valid, so no other client notices the new
 // export.
 //
-// Parent is exact for directories, and for files that never had a second name. The others may seem
-// to lie elsewhere although a client has just found them in its export. Their handles record that
-// (schema.Handle.Linked), so the check never denies access to a file that a lookup can reach.
+// Parent is exact for directories, and for files that never had a second name. For the others it
+// may lead to another export or to a removed directory, and clients can bring that about at will.
+// Such files are therefore marked with Inode.ExportRoot, where the check starts instead. A file is
+// marked when it gets a second name. Those that had one before their directory was exported, or
+// moved to another export, are marked by JobMark. Until that job has read their directories, their
+// old handles may go on working.
+//
+// A file with names in several exports is marked with one of them. The handles that the clients of
+// the others get record that (schema.Handle.Linked), so the check never denies access to a file that
+// a lookup can reach.
 
 // CheckSubtree returns ErrStale if inode, the file of a client's handle, has left the handle's
 // export or has become part of a nested one.
 func (tx *Tx) CheckSubtree(handle schema.Handle, inode *schema.Inode) nfsstatus.Status {
-	if handle.Linked {
+	if handle.Unchecked() && inode.Type != schema.TypeDir {
 		return nfsstatus.OK
 	}
 	if tx.Outside(handle.Export, inode) {
@@ -35,10 +45,13 @@ const maxListingSteps = 1 << 16
 // Linked returns schema.Handle.Linked for a file that a client has found in an export. If that
 // takes too long it returns false, which at worst makes the client look the file up once more.
 func (tx *Tx) Linked(export uint32, inode *schema.Inode) bool {
-	return inode.Type != schema.TypeDir && tx.parentSteps < maxListingSteps && tx.Outside(export, inode)
+	if inode.Type == schema.TypeDir || inode.Ino.IsVirtual() {
+		return false
+	}
+	return tx.parentSteps < maxListingSteps && tx.Outside(export, inode)
 }
 
-// Outside reports whether an export checks subtrees, and inode is known not to lie in it.
+// Outside reports whether an export checks subtrees, and inode does not lie in it.
 func (tx *Tx) Outside(export uint32, inode *schema.Inode) bool {
 	_, outside := tx.otherExport(export, inode)
 	return outside
@@ -63,7 +76,7 @@ func (tx *Tx) otherExport(export uint32, inode *schema.Inode) (other schema.Expo
 	}
 	ino := inode.Ino.Real()
 	if inode.Type != schema.TypeDir {
-		ino = inode.Parent.Real()
+		ino = cmp.Or(inode.ExportRoot, inode.Parent.Real())
 	}
 
 	// The limit bounds the work that a client can cause. No path of PATH_MAX bytes is that deep.
@@ -80,12 +93,13 @@ func (tx *Tx) otherExport(export uint32, inode *schema.Inode) (other schema.Expo
 		}
 		dir := tx.directoryIn(inode.Dataset, ino, snapshot)
 		if dir == nil {
-			break // The file has outlived the directory in which it last got a name.
+			// If the file has no mark, it has been in no nested export since it lost its Parent.
+			return other, inode.ExportRoot != 0
 		}
 		ino = dir.Parent.Real()
 		tx.parentSteps++
 	}
-	return other, false
+	return other, true
 }
 
 // directoryIn returns a directory as a snapshot of dataset has it, or, without a snapshot, as
@@ -96,4 +110,124 @@ func (tx *Tx) directoryIn(dataset, ino schema.Ino, snapshot *schema.Snapshot) *s
 	}
 	dir, _ := tx.Inode(ino, 0 /* any generation */) // The Tx keeps any error of the disk.
 	return dir
+}
+
+// exportRootOf returns the Inode.ExportRoot for the files in dir, which is 0 if their export does
+// not check subtrees. If the export cannot be told, it returns dir itself.
+func (tx *Tx) exportRootOf(dir schema.Ino) schema.Ino {
+	handles := tx.Handles()
+	ino := dir
+	for range schema.MaxRenameDepth {
+		if _, checked := handles.CheckedRoot(ino); checked {
+			return ino
+		}
+		if _, nested := handles.Inner(ino); nested || ino == schema.RootIno {
+			return 0
+		}
+
+		inode, status := tx.Newest(ino)
+		if status != nfsstatus.OK || inode.Parent == 0 {
+			break // A transfer has yet to give the directory a name.
+		}
+		ino = inode.Parent
+	}
+	return dir
+}
+
+// SetParent records that inode, an unpublished copy, has got a name in dir. Its Nlink must include
+// that name.
+func (tx *Tx) SetParent(inode, dir *schema.Inode) {
+	former := inode.Parent
+	inode.Parent = dir.Ino
+
+	switch {
+	case inode.Type != schema.TypeDir && inode.Nlink <= 1:
+		inode.ExportRoot = 0 // Parent is exact.
+	case !tx.Handles().ChecksAnySubtree():
+	case inode.Type != schema.TypeDir:
+		inode.ExportRoot = tx.markForNewName(inode.ExportRoot, dir.Ino)
+	case former != dir.Ino && inode.Entries > 0:
+		// The directory must not escape a job by moving to where that has already been.
+		if former == 0 || tx.Jobs.Has(schema.JobMark, 0) || tx.exportRootOf(former) != tx.exportRootOf(dir.Ino) {
+			tx.queueMarking(inode.Ino)
+		}
+	}
+}
+
+// markForNewName returns the Inode.ExportRoot of a file with several names that gets one in dir.
+func (tx *Tx) markForNewName(mark, dir schema.Ino) schema.Ino {
+	root := tx.exportRootOf(dir)
+	if tx.Internal {
+		return root // A transfer or a restore may have taken the file out of its export.
+	}
+
+	markedPath, marked := tx.Handles().CheckedRoot(mark)
+	path, _ := tx.Handles().CheckedRoot(root)
+
+	// The mark stays, or the clients of one export could make files stale that are open in another.
+	// But that of an enclosing export may only be one that JobMark has not replaced yet.
+	if marked && (path == "" || !exportfs.IsBelow(path, markedPath)) {
+		return mark
+	}
+	return root
+}
+
+// MarkOrphan marks a file that has lost its last name but stays open, because its directory can now
+// be removed.
+func (tx *Tx) MarkOrphan(inode *schema.Inode) {
+	if inode.ExportRoot != 0 || !tx.Handles().ChecksAnySubtree() {
+		return
+	}
+	root := tx.exportRootOf(inode.Parent)
+	if _, known := tx.Handles().CheckedRoot(root); known {
+		tx.mark(inode, root)
+	}
+}
+
+// MarkEntries does a step of JobMark for some entries of dir. It changes only the files that have
+// or had several names.
+func (tx *Tx) MarkEntries(dir *schema.Inode, entries []schema.DirEntry) {
+	root := tx.exportRootOf(dir.Ino)
+	for _, entry := range entries {
+		inode, status := tx.Newest(entry.Ino)
+		if status != nfsstatus.OK {
+			continue // The Tx keeps any error of the disk.
+		}
+
+		if inode.Type == schema.TypeDir {
+			if _, nested := tx.Handles().Inner(inode.Ino); !nested && inode.Entries > 0 {
+				tx.Jobs.Put(schema.JobKey{Kind: schema.QueueMark, ID: inode.Ino}, JobPosition{})
+			}
+			continue
+		}
+
+		exact := inode.Nlink == 1 && inode.Parent == dir.Ino && inode.ExportRoot == 0
+		if !exact && inode.ExportRoot != root {
+			tx.mark(inode, root)
+		}
+	}
+}
+
+func (tx *Tx) mark(inode *schema.Inode, root schema.Ino) {
+	marked := *inode
+	marked.ExportRoot = root
+	tx.ChangeQuietly(&marked)
+}
+
+// markNewSubtrees has the files of those exports in a new table marked whose check begins with it.
+func (tx *Tx) markNewSubtrees(table []schema.Export) {
+	for i := range table {
+		export := &table[i]
+		if !export.SubtreeCheck {
+			continue
+		}
+		if before, _ := tx.Handles().Export(export.ID); !before.SubtreeCheck || before.Root != export.Root {
+			tx.queueMarking(export.Root)
+		}
+	}
+}
+
+func (tx *Tx) queueMarking(dir schema.Ino) {
+	tx.Jobs.Put(schema.JobKey{Kind: schema.QueueMark, ID: dir}, JobPosition{})
+	tx.Jobs.Add(schema.JobKey{Kind: schema.JobMark})
 }

@@ -90,6 +90,7 @@ var noStore store.Store = store.NewMem()
 
 // PutExports replaces the export table.
 func (tx *Tx) PutExports(table []schema.Export) {
+	tx.markNewSubtrees(table)
 	tx.exports = table
 	tx.handles = tx.handles.With(table)
 	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
