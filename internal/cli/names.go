@@ -106,7 +106,7 @@ var guesses = []guess{
 	{tried: []string{"health", "cluster", "info", "alert status"}, meant: []string{"status"}},
 	{
 		tried: []string{"df", "du", "space", "usage", "capacity", "volume df", "volume usage", "export usage"},
-		meant: []string{"volume list", "quota list", "node disk list"},
+		meant: []string{"status", "quota list VOLUME", "node disk list"},
 	},
 	{tried: []string{"log", "logs", "history", "node log", "node logs"}, meant: []string{"events", "audit"}},
 	{tried: []string{"stats", "iostat", "load", "metrics"}, meant: []string{"top"}},

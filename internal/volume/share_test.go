@@ -433,24 +433,64 @@ func TestLaterExportRevokesLinkedHandles(t *testing.T) {
 	node.wantResolved("that file when both names are in other exports", linked, nfsstatus.ErrStale)
 }
 
+// TestMovedDirectoryIsMarked moves a directory after each step of the job, so that it sometimes goes
+// from where the job has not been to where it has.
 func TestMovedDirectoryIsMarked(t *testing.T) {
+	const inner, maxSteps = "/home/ann/web", 1000
+	for _, parents := range [][]string{{inner}, {inner, inner + "/other"}} {
+		for seed := range 8 {
+			node := newSharingSite(t)
+			for i := range 8 {
+				node.ok(node.put(fmt.Sprint(inner, "/other/file", i), 0, nil))
+				node.ok(node.put(fmt.Sprint(inner, "/sub/file", i), 0, nil))
+				node.ok(node.put(fmt.Sprint(inner, "/file", i), 0, nil))
+			}
+			node.hardLink(inner+"/sub/page", "/home/page")
+			node.unlink("/home/page")
+			old := node.handleOf("/home", inner+"/sub/page")
+
+			node.v.base.StepRecords = 4
+			node.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(
+				[]schema.ExportSpec{{Path: "/home"}, {Path: inner, MayShare: true}})}, nil)
+			dir := inner + "/sub"
+			for step := 0; node.v.HasWork() && step < maxSteps; step++ {
+				node.step()
+				next := fmt.Sprint(parents[step%len(parents)], "/sub", seed, "-", step)
+				node.ok(node.move(dir, next))
+				dir = next
+			}
+			node.wantResolved("an old handle of the outer export", old, nfsstatus.ErrStale)
+		}
+	}
+}
+
+func TestOpenFilesWithHardLinksStayValid(t *testing.T) {
 	const inner = "/home/ann/web"
 	node := newSharingSite(t)
-	node.hardLink(inner+"/sub/page", "/home/page")
-	node.unlink("/home/page")
-	old := node.handleOf("/home", inner+"/sub/page")
-	node.ok(node.put(inner+"/late/file", 0, nil))
-	node.ok(node.move(inner+"/sub", inner+"/late/sub"))
-
-	// The directory moves from where the job has not been to where it has.
-	node.v.base.StepRecords = 2
-	node.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(
-		[]schema.ExportSpec{{Path: "/home"}, {Path: inner, MayShare: true}})}, nil)
-	node.step()
-	node.step()
-	node.ok(node.move(inner+"/late/sub", inner+"/sub"))
+	node.ok(node.put("/home/other/file", 0, nil))
+	node.ok(node.put("/home/shared/plain", 0, nil))
+	node.hardLink(inner+"/index", "/home/shared/index")
+	node.hardLink(inner+"/sub/page", inner+"/sub/second")
+	node.share(inner)
 	node.settle()
-	node.wantResolved("an old handle of the outer export", old, nfsstatus.ErrStale)
+	index := node.handleOf(inner, inner+"/index")
+
+	node.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{
+		{Path: "/home"}, {Path: inner, MayShare: true}, {Path: "/home/other", MayShare: true}})}, nil)
+	node.ok(node.move("/home/shared", "/home/ann/shared"))
+	node.settle()
+	node.wantResolved("a file whose other directory has moved during a job", index, nfsstatus.OK)
+
+	node.unlink(inner + "/index")
+	node.ok(node.move("/home/ann/shared/index", "/home/index"))
+	node.wantResolved("a file whose last name has moved in another export", index, nfsstatus.OK)
+
+	node.share("/home/other")
+	node.settle()
+	page := node.handleOf("/home", inner+"/sub/page")
+	node.ok(node.move(inner+"/sub", "/home/sub"))
+	node.unlink(inner)
+	node.wantResolved("a file of an export whose directory is gone", page, nfsstatus.OK)
 }
 
 func TestMirrorMovesHardLinksOutOfSharedExport(t *testing.T) {

@@ -66,6 +66,7 @@ type administrator struct {
 	// locks holds the end of the lock of each locked snapshot of the export. Its clock is serial.
 	locks    map[string]int64
 	restorer *restorer
+	sharer   *sharer
 	cleaning bool
 }
 
@@ -84,6 +85,7 @@ func (w *World) drawAdministrator() {
 		locks:     map[string]int64{},
 	}
 	admin.restorer = newRestorer(admin)
+	admin.sharer = newSharer(admin)
 
 	needed := slices.Contains([]Mutation{ForgetVersions, SkipReclaim, MiscountUsage, StrandRestored}, w.cfg.Mutation)
 	possible := w.administered && w.rack == nil
@@ -294,6 +296,11 @@ func (a *administrator) tick() {
 
 	propose := func(kind volume.EntryKind, payload []byte) {
 		server.run(func() { _ = server.gate.Command(kind, netip.AddrPort{}, payload) }) // the next tick decides again
+	}
+
+	if table := a.sharer.next(); table != nil {
+		propose(volume.EntryExports, table)
+		return
 	}
 
 	all, _ := world.oracle.reference.Datasets() // its store cannot fail
@@ -510,11 +517,12 @@ func (p *clientProcess) useSnapshot(then func()) {
 	}
 	want = want[off:min(len(want), off+file.blockBytes)]
 
-	// gone reports whether the snapshot may have been deleted.
+	// gone reports whether the snapshot may have been deleted, or its handles revoked.
 	gone := func(status nfsStatus) bool {
 		notFound := status == stNoEnt || status == stStale
 		deleted := world.admin.snapshots[exportPath][name] == nil
-		return status == stLost || (notFound && deleted)
+		revoked := status == stStale && world.admin.sharer.proposals > 0
+		return status == stLost || (notFound && deleted) || revoked
 	}
 
 	p.lookupPath(world.oracle.tree.root, []string{schema.SnapshotDir, name, file.name},

@@ -26,3 +26,21 @@ func TestAdministrator(t *testing.T) {
 		t.Errorf("got %+v, want some Rollbacks, Replaced, Transfers, Compared, SnapshotReads and Clones", sum)
 	}
 }
+
+// TestSharedExports checks that clients go on working while a subdirectory is exported.
+func TestSharedExports(t *testing.T) {
+	t.Parallel()
+	const wantRuns, maxSeeds = 2, 200
+	runs := 0
+	for seed := uint64(0); runs < wantRuns; seed++ {
+		if seed == maxSeeds {
+			t.Fatalf("only %d of %d runs have had a nested export", runs, maxSeeds)
+		}
+		if admin := New(Config{Seed: seed}).admin; admin == nil || !admin.sharer.active {
+			continue
+		}
+		if run(t, Config{Seed: seed}).Stats().Shared > 0 {
+			runs++
+		}
+	}
+}

@@ -102,13 +102,7 @@ func (h host) Prepare(term uint64) {
 		}
 
 		if !proposed {
-			spec := schema.ExportSpec{
-				Path:     exportPath,
-				Mode:     0o777,
-				NFS4Root: server.world.exportIsRoot(),
-				Traits:   exportfs.Traits{Audit: server.world.auditLevel()},
-			}
-			payload := schema.EncodeExports([]schema.ExportSpec{spec})
+			payload := schema.EncodeExports([]schema.ExportSpec{server.world.exportSpec()})
 			version := volume.VersionPayload(clusterversion.Newest, schema.Secret{})
 			err := server.gate.Command(volume.EntryVersion, netip.AddrPort{}, version)
 			if err == nil {
@@ -119,6 +113,16 @@ func (h host) Prepare(term uint64) {
 		server.after(msec, look)
 	}
 	look()
+}
+
+// exportSpec describes the export that the clients use.
+func (w *World) exportSpec() schema.ExportSpec {
+	return schema.ExportSpec{
+		Path:     exportPath,
+		Mode:     0o777,
+		NFS4Root: w.exportIsRoot(),
+		Traits:   exportfs.Traits{Audit: w.auditLevel()},
+	}
 }
 
 // proposeSettings offers the volume the settings of a new leader. Two of three are as old as the

@@ -95,6 +95,7 @@ type Stats struct {
 	Rollbacks     int
 	Restores      int // of single files and directories
 	Replaced      int // restores that moved another file aside
+	Shared        int // ticks of the administrator while a subdirectory was exported
 	Transfers     int // to a mirror, that were finished
 	Compared      int // snapshots and clones that were read and compared with the model
 	SnapshotReads int // by clients

@@ -268,7 +268,8 @@ func (e unmetError) Unwrap() error { return e.err }
 
 func (m *Machine) explainAbsence(dir string) string {
 	if inAny(scratchDirs, dir) {
-		return fmt.Sprintf("directory %s does not exist for the node: use one that is not temporary", dir)
+		return fmt.Sprintf("directory %s does not exist, and Holdfast creates none among temporary files, where "+
+			"backups do not last: use another directory, for example under /srv. For a test, create it yourself", dir)
 	}
 
 	create := m.asRoot(dir, "install -d -m 700 -o "+m.userName())

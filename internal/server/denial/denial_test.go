@@ -147,3 +147,29 @@ func TestEventsAreBounded(t *testing.T) {
 		t.Errorf("many clients: got %d events in a day, want %d", len(events), maxEventsPerDay)
 	}
 }
+
+func TestClientOfEnclosingExportKeepsItsOptions(t *testing.T) {
+	outer := config.NewExport("/data")
+	outer.Clients = []config.Client{{Match: "10.0.0.0/24", Options: []string{"rw"}}}
+	inner := config.NewExport("/data/web")
+	inner.Clients = []config.Client{{Match: "10.1.0.80", Options: []string{"ro"}}}
+	spec := config.VolumeSpec{Exports: []config.Export{outer, inner}}
+	exports, err := spec.Table()
+	if err != nil {
+		t.Fatal(err)
+	}
+	table := export.NewTable(nil /* resolver */)
+	if err := table.Set(exports); err != nil {
+		t.Fatal(err)
+	}
+
+	record := Record{Attempt: Attempt{
+		Denial: volume.Denial{Kind: volume.DeniedEntry, Export: exportfs.ID(inner.Path)},
+		Client: netip.MustParseAddr("10.0.0.7"),
+		Flavor: rpc.AuthSys,
+	}}
+	refused, _ := record.Explain("main", table)
+	if !strings.Contains(refused.Text, "/data as 10.0.0.0/24:rw") || !strings.Contains(refused.Command, "10.0.0.7:rw") {
+		t.Errorf("got %+v, want the entry of /data in the text, and its options in the command", refused)
+	}
+}

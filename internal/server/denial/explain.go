@@ -34,7 +34,14 @@ func (r *Record) Explain(volumeName string, table *export.Table) (api.RefusedCli
 		options = r.withPort(newcomerOptions(allClients(table.Exports())))
 	} else {
 		refused.Export = target.Path
-		options = r.diagnose(target, table.Entry(target, r.Client), &refused)
+		entry := table.Entry(target, r.Client)
+		options = r.diagnose(target, entry, &refused)
+		if outer, outerEntry := r.enclosingEntry(table, target); entry == nil && outerEntry != nil {
+			// Whoever has added the nested export may not have meant to take anything away.
+			refused.Text = "it may use " + outer.Path + " as " + entryText(outerEntry) +
+				", but only the client list of the nested export applies there"
+			options = r.withPort(outerEntry.Options.Strings())
+		}
 	}
 	if refused.Reason == "" {
 		return api.RefusedClient{}, false
@@ -86,6 +93,24 @@ func (r *Record) target(table *export.Table) (*exportfs.Export, bool) {
 	}
 	changesReferral := exports[i].Traits.Referral.IsSet() && r.Kind != volume.DeniedEntry
 	return &exports[i], !changesReferral
+}
+
+// enclosingEntry returns the nearest export that target lies in, and the client's entry there.
+// Either may be nil.
+func (r *Record) enclosingEntry(table *export.Table, target *exportfs.Export) (*exportfs.Export, *exportfs.Client) {
+	var outer *exportfs.Export
+	exports := table.Exports()
+	for i := range exports {
+		other := &exports[i]
+		if exportfs.IsBelow(target.Path, other.Path) && (outer == nil || len(other.Path) > len(outer.Path)) {
+			outer = other
+		}
+	}
+
+	if outer == nil {
+		return nil, nil
+	}
+	return outer, table.Entry(outer, r.Client)
 }
 
 // diagnose fills in the reason why an export refuses the attempt, if it does, and returns options

@@ -140,21 +140,44 @@ func (tx *Tx) SetParent(inode, dir *schema.Inode) {
 	former := inode.Parent
 	inode.Parent = dir.Ino
 
+	// A client leaves a mark in place, because the file may still be open in that export.
+	becomesExact := inode.Nlink <= 1 && (inode.ExportRoot == 0 || tx.Internal)
 	switch {
-	case inode.Type != schema.TypeDir && inode.Nlink <= 1:
-		inode.ExportRoot = 0 // Parent is exact.
-	case !tx.Handles().ChecksAnySubtree():
-	case inode.Type != schema.TypeDir:
+	case inode.Type == schema.TypeDir:
+		tx.markMovedDirectory(inode, former)
+	case becomesExact || !tx.Handles().ChecksAnySubtree():
+		inode.ExportRoot = 0
+	default:
 		inode.ExportRoot = tx.markForNewName(inode.ExportRoot, dir.Ino)
-	case former != dir.Ino && inode.Entries > 0:
-		// The directory must not escape a job by moving to where that has already been.
-		if former == 0 || tx.Jobs.Has(schema.JobMark, 0) || tx.exportRootOf(former) != tx.exportRootOf(dir.Ino) {
-			tx.queueMarking(inode.Ino)
-		}
 	}
 }
 
-// markForNewName returns the Inode.ExportRoot of a file with several names that gets one in dir.
+// markMovedDirectory queues dir for JobMark if its move from the directory former calls for that.
+func (tx *Tx) markMovedDirectory(dir *schema.Inode, former schema.Ino) {
+	if dir.Entries == 0 || !tx.Handles().ChecksAnySubtree() {
+		return
+	}
+
+	// Only a transfer or a restore can take a directory to another export.
+	if tx.Internal && former != dir.Parent {
+		if former == 0 || tx.exportRootOf(former) != tx.exportRootOf(dir.Parent) {
+			tx.queueMarking(dir.Ino)
+			return
+		}
+	}
+
+	// It must not escape a running job by a new name that the job has already passed. If it is
+	// queued already, starting over would let a client hold up the job.
+	if !tx.Jobs.Has(schema.JobMark, 0 /* dataset */) || tx.Records.Get(markingKey(dir.Ino).Encode()) != nil {
+		return
+	}
+	if _, nested := tx.Handles().Inner(tx.exportRootOf(dir.Parent)); nested {
+		tx.Jobs.Put(markingKey(dir.Ino), JobPosition{})
+	}
+}
+
+// markForNewName returns the Inode.ExportRoot of a file that has had several names, and gets one in
+// dir.
 func (tx *Tx) markForNewName(mark, dir schema.Ino) schema.Ino {
 	root := tx.exportRootOf(dir)
 	if tx.Internal {
@@ -196,7 +219,7 @@ func (tx *Tx) MarkEntries(dir *schema.Inode, entries []schema.DirEntry) {
 
 		if inode.Type == schema.TypeDir {
 			if _, nested := tx.Handles().Inner(inode.Ino); !nested && inode.Entries > 0 {
-				tx.Jobs.Put(schema.JobKey{Kind: schema.QueueMark, ID: inode.Ino}, JobPosition{})
+				tx.Jobs.Put(markingKey(inode.Ino), JobPosition{})
 			}
 			continue
 		}
@@ -214,20 +237,27 @@ func (tx *Tx) mark(inode *schema.Inode, root schema.Ino) {
 	tx.ChangeQuietly(&marked)
 }
 
-// markNewSubtrees has the files of those exports in a new table marked whose check begins with it.
-func (tx *Tx) markNewSubtrees(table []schema.Export) {
-	for i := range table {
-		export := &table[i]
-		if !export.SubtreeCheck {
-			continue
-		}
-		if before, _ := tx.Handles().Export(export.ID); !before.SubtreeCheck || before.Root != export.Root {
-			tx.queueMarking(export.Root)
+// markChangedSubtrees has the files of those exports marked whose check begins or ends with a new
+// table.
+func (tx *Tx) markChangedSubtrees(next *schema.Handles, table []schema.Export) {
+	queueMissing := func(exports []schema.Export, other *schema.Handles) {
+		for i := range exports {
+			export := &exports[i]
+			if !export.SubtreeCheck {
+				continue
+			}
+			if same, _ := other.Export(export.ID); !same.SubtreeCheck || same.Root != export.Root {
+				tx.queueMarking(export.Root)
+			}
 		}
 	}
+	queueMissing(table, tx.Handles())
+	queueMissing(tx.Exports(), next)
 }
 
+func markingKey(dir schema.Ino) schema.JobKey { return schema.JobKey{Kind: schema.QueueMark, ID: dir} }
+
 func (tx *Tx) queueMarking(dir schema.Ino) {
-	tx.Jobs.Put(schema.JobKey{Kind: schema.QueueMark, ID: dir}, JobPosition{})
+	tx.Jobs.Put(markingKey(dir), JobPosition{})
 	tx.Jobs.Add(schema.JobKey{Kind: schema.JobMark})
 }

@@ -90,9 +90,10 @@ var noStore store.Store = store.NewMem()
 
 // PutExports replaces the export table.
 func (tx *Tx) PutExports(table []schema.Export) {
-	tx.markNewSubtrees(table)
+	next := tx.handles.With(table)
+	tx.markChangedSubtrees(next, table)
 	tx.exports = table
-	tx.handles = tx.handles.With(table)
+	tx.handles = next
 	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
 	tx.Base.Datasets.pinned = nil // This cache depends on the exports.
 	tx.Switch.noteExports()

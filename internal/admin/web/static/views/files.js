@@ -18,7 +18,8 @@ const filesAt = (volume, parameters) => href(["volumes", volume, "files"], param
 
 const notAllowed = html`
   <${Empty} title="Your role has no access to files">
-    Browsing and restoring files needs the role restorer or owner.
+    Browsing and restoring files needs the role restorer or owner. An owner can change your role under
+    Users.
   <//>
 `;
 
