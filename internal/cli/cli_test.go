@@ -93,7 +93,7 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"help", "volume", "check"}, ExitOK, "holdfast volume check", ""},
 		{[]string{"volume"}, ExitUsage, "", "volume needs a subcommand: see `holdfast volume --help`"},
 		{[]string{"volume", "shwo"}, ExitUsage, "", "did you mean `holdfast volume show`?"},
-		{[]string{"status", "--frob"}, ExitUsage, "", "unknown flag: --frob"},
+		{[]string{"status", "--frob"}, ExitUsage, "", "unknown flag: --frob: see `holdfast status --help`"},
 		{[]string{"status", "extra"}, ExitUsage, "", "extra"},
 		{[]string{"status", "-o", "xml"}, ExitUsage, "", `unknown output format "xml"`},
 		{[]string{"status", "--data", dir}, ExitFailed, "", none},

@@ -36,7 +36,8 @@ acknowledged writes, checks that no lock was lost, and compares the copies.
 With --keep, the cluster then stays up under a light load, and gets a second volume, files, quotas,
 snapshots, a backup, a mirror and users. Explore it on its web page, and press Enter to kill the
 leader again. A node that dies is restarted after 20 seconds. The nodes share one port in place of
-a floating address, so unlike a real cluster, the demo cannot replace a frozen leader.
+a floating address, so unlike a real cluster, the demo cannot replace a frozen leader. The
+nodes' logs and reserves take up to 2 GiB in the directory for temporary files, until the demo ends.
 
 Exit code: 0 if nothing was lost, 1 otherwise.`,
 		Example: `  holdfast demo

@@ -106,7 +106,7 @@ func TestGuesses(t *testing.T) {
 		"create volume main":             "mean `holdfast volume add`?",
 		"token create":                   "mean `holdfast node add`?",
 		"volume snapshots":               "mean `holdfast snapshot list` or",
-		"df":                             "mean `holdfast volume list` or",
+		"df":                             "mean `holdfast status` or",
 		"logs":                           "mean `holdfast events` or",
 
 		"jobs":     "mean `holdfast backup list` or",

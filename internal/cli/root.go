@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
@@ -208,7 +209,7 @@ func execute(ctx context.Context, o *options, args []string) int {
 			help(cmd, args)
 		}
 	})
-	err := root.ExecuteContext(api.WithWarnings(ctx, func(text string) { o.warn([]string{text}) }))
+	ran, err := root.ExecuteContextC(api.WithWarnings(ctx, func(text string) { o.warn([]string{text}) }))
 
 	// With JSON, the epilogue precedes the error, which programs expect in the last line. With
 	// text, it is deferred until after the error, because people read the end of the output.
@@ -225,6 +226,9 @@ func execute(ctx context.Context, o *options, args []string) int {
 		return ExitOK
 	}
 	err = ifAboutTimeZone(err, args)
+	if unknownFlag, ok := errors.AsType[*pflag.NotExistError](err); ok && err.Error() == unknownFlag.Error() {
+		err = fmt.Errorf("%w: see `%s --help`", err, ran.CommandPath())
+	}
 
 	// The errors of commands all have a code, so one without it is about the command line.
 	exit := ExitUsage

@@ -433,8 +433,8 @@ func TestLaterExportRevokesLinkedHandles(t *testing.T) {
 	node.wantResolved("that file when both names are in other exports", linked, nfsstatus.ErrStale)
 }
 
-// TestMovedDirectoryIsMarked moves a directory after each step of the job, so that it sometimes goes
-// from where the job has not been to where it has.
+// TestMovedDirectoryIsMarked moves a directory after each step of the job, so that it sometimes
+// goes from where the job has not been to where it has.
 func TestMovedDirectoryIsMarked(t *testing.T) {
 	const inner, maxSteps = "/home/ann/web", 1000
 	for _, parents := range [][]string{{inner}, {inner, inner + "/other"}} {

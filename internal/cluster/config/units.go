@@ -85,7 +85,7 @@ func SpellDuration(text string) string {
 // spell translates the value of the field's flag.
 func (f *field) spell(text string) (string, error) {
 	switch {
-	case f.Type == reflect.TypeFor[Size]() && (f.key == "rate" || f.key == "bytes"):
+	case f.Type == reflect.TypeFor[Size]() && (strings.HasSuffix(f.key, "rate") || f.key == "bytes"):
 		return SpellSize(strings.TrimSuffix(text, "/s"))
 	case f.Type == reflect.TypeFor[Size]():
 		return SpellSize(text)

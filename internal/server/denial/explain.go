@@ -37,7 +37,8 @@ func (r *Record) Explain(volumeName string, table *export.Table) (api.RefusedCli
 		entry := table.Entry(target, r.Client)
 		options = r.diagnose(target, entry, &refused)
 		if outer, outerEntry := r.enclosingEntry(table, target); entry == nil && outerEntry != nil {
-			// Whoever has added the nested export may not have meant to take anything away.
+			// The administrator who added the nested export may not have meant to take anything
+			// away.
 			refused.Text = "it may use " + outer.Path + " as " + entryText(outerEntry) +
 				", but only the client list of the nested export applies there"
 			options = r.withPort(outerEntry.Options.Strings())

@@ -54,8 +54,8 @@ type Handles struct {
 	exports   []Export // sorted by ID
 	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
-	// subtreeChecked holds the IDs for which ChecksSubtree is true. The value is the latest Since of
-	// the export and those with SubtreeCheck in it.
+	// subtreeChecked holds the IDs for which ChecksSubtree is true. The value is the latest Since
+	// of the export and those with SubtreeCheck in it.
 	subtreeChecked map[uint32]uint64
 	// checkedRoots holds the paths of the same exports, keyed by the inode of their directory.
 	checkedRoots map[Ino]string
@@ -183,7 +183,8 @@ func (s *Handles) ChecksSubtree(export uint32) bool {
 // ChecksAnySubtree reports whether ChecksSubtree is true for any export.
 func (s *Handles) ChecksAnySubtree() bool { return len(s.subtreeChecked) > 0 }
 
-// CheckedRoot returns the path of the export whose directory is ino, if ChecksSubtree is true for it.
+// CheckedRoot returns the path of the export whose directory is ino, if ChecksSubtree is true for
+// it.
 func (s *Handles) CheckedRoot(ino Ino) (path string, ok bool) {
 	path, ok = s.checkedRoots[ino]
 	return path, ok
@@ -351,7 +352,10 @@ type Handle struct {
 // Unchecked reports whether the subtree check cannot tell if the handle's file is in its export.
 // That includes snapshots, whose files cannot get an Inode.ExportRoot. The seal of such a handle
 // makes it stale whenever an existing directory of its export becomes an export itself.
-func (h Handle) Unchecked() bool { return h.Linked || h.Ino.IsVirtual() && h.Ino.SnapshotNumber() != 0 }
+func (h Handle) Unchecked() bool {
+	inSnapshot := h.Ino.IsVirtual() && h.Ino.SnapshotNumber() != 0
+	return h.Linked || inSnapshot
+}
 
 // IsNative reports whether b has the form of a handle that a volume makes itself.
 func IsNative[B string | []byte](b B) bool { return len(b) == HandleBytes && b[0] == handleVersion }

@@ -23,8 +23,8 @@ import (
 // old handles may go on working.
 //
 // A file with names in several exports is marked with one of them. The handles that the clients of
-// the others get record that (schema.Handle.Linked), so the check never denies access to a file that
-// a lookup can reach.
+// the others get record that (schema.Handle.Linked), so the check never denies access to a file
+// that a lookup can reach.
 
 // CheckSubtree returns ErrStale if inode, the file of a client's handle, has left the handle's
 // export or has become part of a nested one.

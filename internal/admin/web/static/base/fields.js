@@ -59,12 +59,15 @@ function childrenOf(properties = {}, { first, omit = [], only, fields = {} }) {
 export const withByteUnit = (text) =>
   text.replace(/^(\d+) ?([kmgt])(ib?)?$/i, (_, amount, unit) => `${amount}${unit.toUpperCase()}iB`);
 
+/** asRate is like withByteUnit for bytes per second, which may be written as 5MB/s. */
+const asRate = (text) => withByteUnit(text.replace(/ ?\/s$/, ""));
+
 /** fieldOf returns the field for a schema of the OpenAPI description. */
 export function fieldOf(declared = {}, layout = {}, key = "") {
   const schema = resolve(declared);
   const tags = schema["x-setting"] ?? {};
   const field = { key, kind: kindOf(key, schema, tags), label: labelOf(key), hint: declared.description, ...tags };
-  if (tags.size) field.complete = withByteUnit;
+  if (tags.size) field.complete = /^bytes$|rate$/.test(key) ? asRate : withByteUnit;
   if (tags.enum) {
     const unset = tags.default || tags.required ? [] : [["", tags.zero ? "none" : "default"]];
     field.options = [...unset, ...tags.enum.split(",").map((value) => [value, value])];
