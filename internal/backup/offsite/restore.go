@@ -66,14 +66,15 @@ func (js *Jobs) Restore(
 	ctx context.Context, request api.BackupRestoreRequest, say func(string),
 ) (result api.RestoredBackup, err error) {
 	if !hasValidPaths(&request) {
-		return result, api.Errorf(http.StatusBadRequest,
-			"specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
+		return result, refusedError{api.Errorf(http.StatusBadRequest,
+			"specify what to restore and where as absolute paths in the volume, such as /data/report.txt")}
 	}
 
 	progress := &restoreProgress{destination: destinationOf(&request), say: say}
 	done := js.announce(progress)
 	defer done()
 
+	hasBegun := false
 	restore := func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
 		releaseMemory, err := repository.Reserve(ctx, memory.Restore)
 		if err != nil {
@@ -99,6 +100,7 @@ func (js *Jobs) Restore(
 			defer release()
 		}
 
+		hasBegun = true
 		result.BackupLosses, err = js.restoreParts(ctx, reader, parts, found, progress)
 		if err != nil {
 			return err
@@ -110,6 +112,9 @@ func (js *Jobs) Restore(
 		return nil
 	}
 	if err := js.read(ctx, &request.BackupSource, restore); err != nil {
+		if !hasBegun && isObjection(err) {
+			err = refusedError{Classify(err)}
+		}
 		return result, err
 	}
 

@@ -126,6 +126,26 @@ func TestBackupRestoreOutlivesCaller(t *testing.T) {
 	})
 }
 
+// TestRefusedBackupRestoreIsNotListed has requests that are refused before anything is restored.
+func TestRefusedBackupRestoreIsNotListed(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newRestoreSite(t, api.FileSource{})
+		admin := site.via.API()
+		for name, request := range map[string]api.BackupRestoreRequest{
+			"a relative path":         {Path: "data"},
+			"a path that it lacks":    {Path: "/data/missing", To: "/data/copy"},
+			"an occupied destination": {Path: "/data"},
+			"an unknown backup":       {BackupSource: api.BackupSource{Backup: "unknown"}},
+		} {
+			_, refusal := admin.RestoreBackup(site.Context(), "v", request)
+			all, err := admin.Restores(site.Context(), "v")
+			if refusal == nil || err != nil || len(all) > 0 {
+				t.Fatalf("%s: got %v, then %+v, %v; want a refusal and no restore", name, refusal, all, err)
+			}
+		}
+	})
+}
+
 // TestTakeOverIsListed has a take-over that fails, so that no volume can keep its record.
 func TestTakeOverIsListed(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
