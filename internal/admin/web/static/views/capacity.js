@@ -2,7 +2,7 @@
 
 import { html, useContext, useMemo } from "../base/lib.js";
 import { op, usePoll } from "../base/api.js";
-import { bytes, count, rate } from "../base/format.js";
+import { bytes, capitalize, count, rate } from "../base/format.js";
 import { href } from "../base/route.js";
 import { Chart } from "../parts/chart.js";
 import { Bar, Cluster, Empty, Link, Polled, Section, forecastText } from "../parts/parts.js";
@@ -15,6 +15,9 @@ const mostBars = 4;
 const mostCharted = 8;
 
 const percentOf = ({ space }) => space?.used_percent ?? 0;
+
+/** fullnessText says how full a volume is. Without a size, that includes whatever else is on its disk. */
+export const fullnessText = (volume) => `${volume.size_bytes ? "" : "its disk is "}${percentOf(volume)} % full`;
 
 function toneOfSpace({ full, at_size, warning_percent = 0, size_warning_percent = 0 }) {
   const warning = Math.max(warning_percent, size_warning_percent);
@@ -33,8 +36,7 @@ function VolumeSpace({ volume }) {
   }
 
   const details = [
-    // Without a size, the percentage includes whatever else is on the disk.
-    `${volume.size_bytes ? "" : "Its disk is "}${percentOf(volume)} % full`,
+    capitalize(fullnessText(volume)),
     stored,
     datasets?.snapshot_bytes > 0 && `${bytes(datasets.snapshot_bytes)} in snapshots`,
     forecast?.bytes_per_day > 0 && forecastText(forecast),

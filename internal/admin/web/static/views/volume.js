@@ -38,6 +38,7 @@ import {
   repairVolume,
 } from "../actions/volumes.js";
 import { Audit } from "./audit.js";
+import { fullnessText } from "./capacity.js";
 import { VolumeClients } from "./clients.js";
 import { Events } from "./events.js";
 import { VolumeExports } from "./exports.js";
@@ -58,8 +59,8 @@ const volumeActions = (status, volume) => [
   deleteVolume(volume),
 ];
 
-const available = ({ space }) =>
-  space?.available_bytes !== undefined && `${bytes(space.available_bytes)} (${space.used_percent ?? 0} % full)`;
+const available = (volume) =>
+  volume.space?.available_bytes !== undefined && `${bytes(volume.space.available_bytes)} (${fullnessText(volume)})`;
 const stored = (volume) => volume.serving && html`<${Used} used=${volume.used_bytes} limit=${volume.size_bytes} />`;
 
 export function Volumes() {
