@@ -11,7 +11,7 @@ const (
 	SpaceHysteresis = 2
 )
 
-// Fill is the space that is taken, and the space that clients can still write, in bytes.
+// Fill is the space that is taken, and the space that clients can still write, in bytes or inodes.
 type Fill struct{ Used, Available uint64 }
 
 // DiskFill returns the Fill of a file system. Its reserve counts as neither used nor available.
@@ -127,6 +127,9 @@ func (s *FastSpaceStatus) AsDisk() *SpaceStatus {
 
 // Lacks is like SpaceStatus.Lacks for the fast part.
 func (s *FastSpaceStatus) Lacks() uint64 { return s.AsDisk().Lacks() }
+
+// Fill returns the inodes that are used and available.
+func (s *InodeStatus) Fill() Fill { return Fill{Used: s.Used, Available: s.Available} }
 
 // RefusesWrites reports whether the disks or the volume's size keep clients from adding data.
 func (s *SpaceStatus) RefusesWrites() bool { return s.Full || s.AtSize }

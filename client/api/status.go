@@ -686,6 +686,22 @@ type SpaceStatus struct {
 	// Fast is present if a replica has a fast part. Full, Exhausted and Low cover both parts, and
 	// the other fields describe the disks with the file data.
 	Fast *FastSpaceStatus `json:"fast,omitempty"`
+	// Inodes is present while a disk or a fast part of the volume has a warning about its inodes.
+	Inodes *InodeStatus `json:"inodes,omitzero"`
+}
+
+// InodeStatus describes the file system that has used the largest share of its inodes.
+type InodeStatus struct {
+	// Nodes lists the nodes that have this warning, sorted by name.
+	Nodes []string `json:"nodes"`
+	// FastPart means that the file system is a fast part, and not the disk with the file data.
+	FastPart bool `json:"fast_part,omitzero"`
+	// Used counts the inodes in use, also by other programs.
+	Used uint64 `json:"used"`
+	// Available counts the free inodes, without those that must stay free.
+	Available uint64 `json:"available"`
+	// Warning is 80 or 90, as for bytes.
+	Warning int `json:"warning_percent"`
 }
 
 // FastSpaceStatus describes the space for a volume's log and metadata on the fast part that has the

@@ -196,8 +196,10 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	if options.Tmpfs == "" {
 		tuning.FS = lightBallast{datadir.OS()}
 		tuning.ClusterSegmentBytes = cmp.Or(tuning.ClusterSegmentBytes, smallClusterSegments)
-		// A total of 0 inodes stands for a file system without a limit.
-		tuning.Files = func(string) (free, total uint64) { return 0, 0 }
+		if tuning.Files == nil {
+			// A total of 0 inodes stands for a file system without a limit.
+			tuning.Files = func(string) (free, total uint64) { return 0, 0 }
+		}
 		if tuning.Space == nil {
 			tuning.Space = n.space
 		}

@@ -512,7 +512,7 @@ var examples = []struct {
 			},
 		}),
 		summary(api.DatasetSummary{
-			ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}},
+			ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 7}, Limit: api.Usage{Files: 10}}},
 		}),
 		"holdfast quota set main /home --files",
 	},
@@ -575,6 +575,10 @@ var examples = []struct {
 		s.Volumes[0].Space.Fullest = []string{"b"}
 	}, nil, "the disk of node b is 85 % full"},
 	{"space-low", diskAt(80), diskAt(79), "the disks of nodes a, b and c are 80 % full, so clients"},
+	{"space-low", inodesAt(80, false), nil, "node b is 80 % full, counting inodes"},
+	{"nearly-full", inodesAt(90, false), inodesAt(89, false), "Only 100 more inodes can be used"},
+	{"nearly-full", inodesAt(90, true), nil, "Free inodes on the fast part"},
+	{"export-quota", quotaAt(100<<30, ""), nil, "clients cannot write because export /home"},
 	{"space-low", usedOf(80, nil), usedOf(79, nil), "it has used 80 % of its size"},
 	{"nearly-full", diskAt(90), diskAt(89), "by removing files of main (/home holds 900 GiB), or enlarge it"},
 	{"nearly-full", func(s *api.Status) {

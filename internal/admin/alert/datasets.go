@@ -47,14 +47,38 @@ func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject string, o
 	}
 }
 
-// exportQuota reports exports that have nearly used up their quotas.
+// exportQuota reports exports that have used most or all of their quotas.
 var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for i := range summary.ExportQuotas {
-		if quota := &summary.ExportQuotas[i]; quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
-			found(quotaAlert(volume, quota, "export "+quota.Path))
+		quota := &summary.ExportQuotas[i]
+		if quota.Used.Fraction(quota.Limit) < api.SpaceLow/100.0 {
+			continue
 		}
+
+		alert := quotaAlert(volume, quota, "export "+quota.Path)
+		if isUsedUp(quota) {
+			alert.Text = "clients cannot write because " + alert.Text
+
+			// A claim's owner has chosen its size, and can raise it. Among thousands of claims,
+			// one is always full, and must not make the whole cluster look as if it were down.
+			if quota.Claim == "" {
+				alert.Severity = api.SeverityDown
+			}
+		}
+		found(alert)
 	}
 })
+
+// isUsedUp reports whether a quota has no room for another file, or for an ordinary write. A write
+// is refused as a whole, so the last bytes of a quota usually stay unused.
+func isUsedUp(quota *api.QuotaUse) bool {
+	const ordinaryWrite = 1 << 20
+	used, limit := quota.Used, quota.Limit
+
+	outOfFiles := limit.Files > 0 && used.Files >= limit.Files
+	outOfBytes := limit.Bytes > 0 && used.Bytes >= limit.Bytes-min(ordinaryWrite-1, limit.Bytes/100)
+	return outOfFiles || outOfBytes
+}
 
 // ownerQuota reports users and groups that have nearly used up their quotas.
 var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {

@@ -66,6 +66,9 @@ func (h *holders) advice() string {
 		return ", which is more than it holds"
 	case h.otherBytes > max(files, snapshots):
 		return ", where other programs hold " + humanize.IBytes(h.otherBytes)
+	case snapshots > files && h.space.Level() == api.SpaceLow:
+		// The first warning leaves time for remedies that destroy nothing.
+		return ", where snapshots" + whose + " hold " + humanize.IBytes(snapshots)
 	case snapshots > files:
 		return " by deleting snapshots" + whose + " (" + humanize.IBytes(snapshots) + ")"
 	}

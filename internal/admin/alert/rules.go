@@ -733,8 +733,9 @@ var rules = []Rule{
 	{
 		Code: codeNearlyFull, Severity: api.SeverityAttention, find: disksAt(api.SpaceNearlyFull), Benign: true,
 		Message: "the disk of node X is nearly full",
-		Meaning: "the disk is 90 % full, or the free space above the volume's reserve is smaller than the reserve " +
-			"itself. When it is used up, the volume cannot grow. The alert ends at 88 %",
+		Meaning: "the disk is 90 % full, in bytes or [inodes](volumes.md#inodes), or the free space above the " +
+			"volume's reserve is smaller than the reserve itself. When it is used up, the volume cannot grow. " +
+			"The alert ends at 88 %",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
 			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names. " +
 			"Or [move the volume to a larger disk](../how-to/get-more-space.md)",
@@ -751,7 +752,8 @@ var rules = []Rule{
 	{
 		Code: codeSpaceLow, Severity: api.SeverityAttention, find: spaceLow, Benign: true,
 		Message: "the disk of node X is N % full",
-		Meaning: "a volume's disk is 80 % full, or the volume has used 80 % of its `size`. The alert ends at 78 %",
+		Meaning: "a volume's disk is 80 % full, in bytes or [inodes](volumes.md#inodes), or the volume has used " +
+			"80 % of its `size`. The alert ends at 78 %",
 		Action: "`holdfast explain` says what holds the space. " +
 			"Remove some of it, or [get more space](../how-to/get-more-space.md)",
 	},
@@ -785,9 +787,10 @@ var rules = []Rule{
 		Action: "run the command again. It keeps what has been copied",
 	},
 	{
-		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,
+		Code: codeExportQuota, Severity: api.SeverityAttention, find: exportQuota, Benign: true,
 		Message: "volume V: export X has used N % of its quota",
-		Meaning: "the export has used 90 % or more of its bytes or files. At 100 %, clients get ENOSPC. " +
+		Meaning: "the export has used 80 % or more of its bytes or files. Once the quota is used up, clients get " +
+			"ENOSPC, and the severity is DOWN unless the export belongs to a Kubernetes claim. " +
 			"The ten fullest exports of a volume are reported",
 		Action: "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",
 	},

@@ -20,6 +20,8 @@ const (
 	codeSizeLimit  = "size-limit"
 	codeNearlyFull = "nearly-full"
 	codeSpaceLow   = "space-low"
+
+	codeExportQuota = "export-quota"
 )
 
 // describeFunc returns the alert about a volume that is short of space on some nodes.
@@ -57,7 +59,7 @@ func eachDisk(
 			alert := describe(status, worst, nodes)
 			// The snapshot is chosen by the bytes that it frees, which says nothing about inodes or
 			// metadata. And the first warning leaves time for remedies that destroy nothing.
-			lacksBytes := len(worst.Space.FewInodes) == 0 && shortFastPart(worst) == nil
+			lacksBytes := len(worst.Space.FewInodes) == 0 && shortInodes(worst) == nil && shortFastPart(worst) == nil
 			if lacksBytes && worst.Space.Level() != api.SpaceLow {
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
@@ -99,7 +101,7 @@ func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) 
 		}
 
 		members := slices.Sorted(slices.Values(volume.Members))
-		disks := fmt.Sprint(storageText(volume), members, shortFastPart(volume) != nil)
+		disks := fmt.Sprint(storageText(volume), members, shortFastPart(volume) != nil, shortInodes(volume) != nil)
 		if set, ok := setOf[disks]; ok {
 			sets[set] = append(sets[set], volume)
 		} else {
@@ -128,6 +130,55 @@ func shortPart(volume *api.VolumeStatus) *api.SpaceStatus {
 	return &volume.Space
 }
 
+// shortInodes returns a volume's warning about inodes if its alert about space is about that, or
+// else nil. At the same level, bytes come first.
+func shortInodes(volume *api.VolumeStatus) *api.InodeStatus {
+	inodes := volume.Space.Inodes
+	if inodes == nil || inodes.Warning <= shortPart(volume).Level() {
+		return nil
+	}
+	return inodes
+}
+
+// inodesAlert describes disks or fast parts that have used most of their inodes.
+func inodesAlert(volume *api.VolumeStatus, inodes *api.InodeStatus) finding {
+	nodes := inodes.Nodes
+	fullness := fmt.Sprintf("%d %% full", inodes.Fill().Percent())
+	if inodes.Warning == api.SpaceNearlyFull {
+		fullness = "nearly full"
+	}
+
+	alert := finding{
+		Text:   disksText(nodes, fullness) + ", counting inodes rather than bytes",
+		Remedy: inodesRemedy(volume, nodes),
+		Detail: inodesDetail,
+	}
+	if inodes.FastPart {
+		alert.Text = plural(nodes, "the fast part of ", "the fast parts of ") + alert.Text
+		alert.Remedy = freeSpace("Free inodes on the fast part of "+storageText(volume)+", or enlarge it", nodes...)
+		alert.Detail = fastInodesDetail
+	}
+
+	figures := fmt.Sprintf("Only %d more inodes can be used before clients cannot write, and freeing %d ends this alert",
+		inodes.Available, inodes.Fill().Excess(inodes.Warning))
+	alert.Detail = sentences(figures, alert.Detail)
+	return alert
+}
+
+const (
+	inodesDetail     = "Each file over 4 KiB may need an inode, and `du -x --inodes` shows what is using them"
+	fastInodesDetail = "Holdfast needs few inodes there, and `du -x --inodes` shows what is using them"
+)
+
+// inodesRemedy returns the advice for a lack of inodes on the nodes' disks.
+func inodesRemedy(volume *api.VolumeStatus, nodes []string) remedy {
+	return join(
+		other("Remove files").when(api.IfWanted),
+		freeSpace(", or move "+storageText(volume)+
+			" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)", nodes...),
+	)
+}
+
 // lacks returns the bytes that must be freed to end a volume's alert about space.
 func lacks(volume *api.VolumeStatus) uint64 { return shortPart(volume).Lacks() }
 
@@ -147,7 +198,7 @@ func fastPartAlert(volume *api.VolumeStatus, nodes []string) finding {
 	switch {
 	case len(fast.FewInodes) > 0:
 		alert.Text = "clients cannot write because the fast part of node " + fast.FewInodes[0] + " is low on inodes"
-		alert.Detail = "Holdfast needs few inodes there, and `du -x --inodes` shows what is using them"
+		alert.Detail = fastInodesDetail
 		lacking = "inodes"
 	case volume.Space.Full:
 		parts := plural(nodes, "the fast part of node ", "the fast parts of nodes ") + api.List(nodes)
@@ -224,12 +275,8 @@ var volumeFull = eachDisk(fullNodes, func(status *view, volume *api.VolumeStatus
 
 	if few := volume.Space.FewInodes; len(few) > 0 {
 		alert.Text = "clients cannot write because node " + few[0] + " is low on inodes"
-		alert.Detail = "Each file over 4 KiB may need an inode"
-		alert.Remedy = join(
-			other("Remove files").when(api.IfWanted),
-			freeSpace(", or move "+storageText(volume)+
-				" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)", few...),
-		)
+		alert.Detail = inodesDetail
+		alert.Remedy = inodesRemedy(volume, few)
 	}
 	if volume.Space.Exhausted {
 		alert.Detail += ". " + exhaustedDetail
@@ -254,14 +301,21 @@ func fullnessText(space *api.SpaceStatus, nodes []string) string {
 	if space.Level() == api.SpaceNearlyFull {
 		fullness = "nearly full"
 	}
-	return plural(nodes, "the disk of ", "the disks of ") + nodesText(nodes) + plural(nodes, " is ", " are ") + fullness
+	return disksText(nodes, fullness)
+}
+
+// disksText says that the disks of some nodes are in a state.
+func disksText(nodes []string, state string) string {
+	return plural(nodes, "the disk of ", "the disks of ") + nodesText(nodes) + plural(nodes, " is ", " are ") + state
 }
 
 // disksAt builds the rule for the disks that have reached a level below api.SpaceFull.
 func disksAt(level int) findFunc {
 	shortNodes := func(volume *api.VolumeStatus) []string {
-		switch part := shortPart(volume); {
-		case part.Level() != level:
+		switch part, inodes := shortPart(volume), shortInodes(volume); {
+		case inodes != nil && inodes.Warning == level:
+			return inodes.Nodes
+		case inodes != nil || part.Level() != level:
 			return nil
 		case len(part.Fullest) == 0:
 			return []string{part.Node} // earlier releases name only one node
@@ -271,6 +325,9 @@ func disksAt(level int) findFunc {
 	}
 
 	return eachDisk(shortNodes, func(status *view, volume *api.VolumeStatus, nodes []string) finding {
+		if inodes := shortInodes(volume); inodes != nil {
+			return inodesAlert(volume, inodes)
+		}
 		if shortFastPart(volume) != nil {
 			return fastPartAlert(volume, nodes)
 		}
@@ -322,17 +379,26 @@ func sizeAlert(volume *api.VolumeStatus) finding {
 		Remedy: sizeRemedy(volume),
 		Detail: contentsText(volume),
 	}
+	if volume.SizeLevel() == api.SpaceLow {
+		return alert // as for a disk, the first warning advises nothing that destroys snapshots
+	}
 	return withReclaim(alert, volume.SizeLacks(), volume)
 }
 
-// IsAboutSpace reports whether the alerts with the given code can say that a volume is full.
-func IsAboutSpace(code string) bool { return code == codeFull || code == codeSizeLimit }
+// IsAboutSpace reports whether the alerts with the given code can say that a volume or an export is
+// full.
+func IsAboutSpace(code string) bool {
+	return code == codeFull || code == codeSizeLimit || code == codeExportQuota
+}
 
 // onlyRefusesWrites reports whether an alert is about a full volume whose clients still get
 // responses. That is as urgent as an outage, but is none.
 func (s *view) onlyRefusesWrites(alert *api.Alert) bool {
 	if !IsAboutSpace(alert.Code) {
 		return false
+	}
+	if alert.Code == codeExportQuota {
+		return true // no write waits for a quota
 	}
 
 	waits := func(volume api.VolumeStatus) bool { return concerns(alert, volume.Name) && volume.Space.WritesWait }

@@ -2,6 +2,7 @@ package report
 
 import (
 	"slices"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
@@ -35,15 +36,19 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 
 	// Both loops skip the alert about held clients, which `holdfast switch` records itself.
 	for _, key := range now {
-		recorded := slices.Contains(state.Alerts, key)
 		confirmed := slices.Contains(last, key)
-		if key.Code == api.AlertClientsHeld || recorded || !confirmed {
+		if key.Code == api.AlertClientsHeld || !confirmed {
+			continue
+		}
+
+		i := slices.IndexFunc(status.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
+		recorded := slices.Contains(state.Alerts, key)
+		if recorded && !fullnessChanged(state, &status.Alerts[i], status.Time) {
 			continue
 		}
 
 		// The event includes the detail, because the status no longer has it once the alert has
 		// cleared.
-		i := slices.IndexFunc(status.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
 		text := status.Alerts[i].Text
 		if detail := status.Alerts[i].Detail; detail != "" {
 			text += " (" + detail + ")"
@@ -69,6 +74,28 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 	return events
 }
 
+// fullnessChanged reports whether a recorded alert about space needs another event, because clients
+// can no longer write, or can write again. The alert has the same code in both cases.
+func fullnessChanged(state *cluster.State, current *api.Alert, now time.Time) bool {
+	// A volume that is full every other moment must not displace all other events.
+	const leastFullTime = 10 * time.Minute
+
+	if !alert.IsAboutSpace(current.Code) {
+		return false
+	}
+
+	isFull := current.Severity == api.SeverityDown
+	raised := raisedEvent(state, keyOf(current))
+	switch {
+	case raised == nil:
+		return isFull
+	case isFull:
+		// A cluster of an early version stores no severity, and would repeat the event forever.
+		return raised.Severity == event.Warning
+	}
+	return raised.Severity == event.Critical && now.Sub(raised.Time) >= leastFullTime
+}
+
 // endedPrefix starts the text of the event that clears an alert.
 const endedPrefix = "this alert has ended: "
 
@@ -87,13 +114,21 @@ func alertEvent(key cluster.AlertKey, text string) event.Event {
 // raisedText returns the text of the event that raised an alert, or the alert's code if that event
 // is no longer stored.
 func raisedText(state *cluster.State, key cluster.AlertKey) string {
-	for _, past := range slices.Backward(state.Events) {
-		pastKey := cluster.AlertKey{Code: past.Alert, Node: past.Node, Volume: past.Volume, Group: past.Group}
-		if !past.Over && pastKey == key {
-			return past.Text
-		}
+	if raised := raisedEvent(state, key); raised != nil {
+		return raised.Text
 	}
 	return key.Code
+}
+
+// raisedEvent returns the last stored event that raised an alert, or nil.
+func raisedEvent(state *cluster.State, key cluster.AlertKey) *event.Event {
+	for i, past := range slices.Backward(state.Events) {
+		pastKey := cluster.AlertKey{Code: past.Alert, Node: past.Node, Volume: past.Volume, Group: past.Group}
+		if !past.Over && pastKey == key {
+			return &state.Events[i]
+		}
+	}
+	return nil
 }
 
 // eventSeverity returns the severity of the event that raises an alert. It is critical only if

@@ -2,6 +2,7 @@ package report
 
 import (
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
@@ -84,5 +85,42 @@ func TestHiddenAlertIsNotOver(t *testing.T) {
 				t.Errorf("%s: got %+v, want %d events", code, got, want)
 			}
 		}
+	}
+}
+
+// TestEventsOfFullVolume checks the further events of an alert that is recorded already.
+func TestEventsOfFullVolume(t *testing.T) {
+	for _, tt := range []struct {
+		name, code string
+		recorded   event.Severity
+		age        time.Duration
+		current    api.Severity
+		want       event.Severity // empty for no event
+	}{
+		{"still nearly full", "size-limit", event.Warning, time.Hour, api.SeverityAttention, ""},
+		{"reaches its size", "size-limit", event.Warning, time.Second, api.SeverityDown, event.Critical},
+		{"uses up a quota", "export-quota", event.Warning, time.Second, api.SeverityDown, event.Critical},
+		{"still full", "size-limit", event.Critical, time.Hour, api.SeverityDown, ""},
+		{"full a moment ago", "size-limit", event.Critical, time.Minute, api.SeverityAttention, ""},
+		{"has room again", "size-limit", event.Critical, time.Hour, api.SeverityAttention, event.Warning},
+		{"no severity is stored", "size-limit", "", time.Hour, api.SeverityDown, ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
+			open := []cluster.AlertKey{{Code: tt.code, Volume: "main"}}
+			raised := alertEvent(open[0], "earlier")
+			raised.Severity = tt.recorded
+			raised.Time = now.Add(-tt.age)
+
+			state := &cluster.State{Alerts: open, Events: []event.Event{raised}}
+			status := &api.Status{Time: now, Alerts: []api.Alert{{Code: tt.code, Volume: "main", Severity: tt.current}}}
+			var got event.Severity
+			for _, next := range Events(state, open, open, status) {
+				got += next.Severity
+			}
+			if got != tt.want {
+				t.Errorf("got an event of the severity %q, want %q", got, tt.want)
+			}
+		})
 	}
 }

@@ -17,7 +17,7 @@ type Gauge struct {
 	// shortage is the last refusal. Its flags are cleared when there is room again.
 	shortage txn.Shortage
 	// These are the last warnings; see api.SpaceStatus.Warning.
-	disk, fast, size int
+	disk, fast, size, inodes int
 }
 
 // NoteShortage records that a client's change was refused for lack of space.
@@ -79,6 +79,7 @@ func (g *Gauge) Describe(
 	status.LowNodes = slices.Compact(status.LowNodes)
 
 	g.rate(&status, footprint, leads && verdict.complete)
+	status.Inodes = g.rateInodes(verdict, name)
 	status.Full = verdict.Full || status.Refused
 	status.Fullest = fullest(verdict, &status, name, func(replica *NodeSpace) api.Fill {
 		return api.DiskFill(replica.Free, replica.Total, replica.Reserve)
@@ -127,6 +128,65 @@ func (g *Gauge) rate(status *api.SpaceStatus, footprint volume.Footprint, comple
 	g.size = api.SizeFill(footprint.Used, footprint.Limit).Warning(g.size)
 	status.SizeWarning = g.size
 	status.AtSize = g.shortage.OfSize || footprint.Used >= footprint.Limit
+}
+
+// rateInodes returns the warning about inodes, or nil.
+func (g *Gauge) rateInodes(verdict *Verdict, name func(node uint64) string) *api.InodeStatus {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	worst := describeInodes(verdict, g.inodes, name, func(replica *NodeSpace) api.Fill {
+		return replica.Inodes().fill(replica.Free)
+	})
+	fast := describeInodes(verdict, g.inodes, name, func(replica *NodeSpace) api.Fill {
+		return replica.FastInodes().fill(replica.Fast.Free)
+	})
+	if fast.Warning > worst.Warning {
+		worst = fast
+		worst.FastPart = true
+	}
+
+	g.inodes = worst.Warning
+	if worst.Warning == 0 {
+		return nil
+	}
+	return &worst
+}
+
+// describeInodes rates the inodes of one part of all replicas. previous is the last warning.
+func describeInodes(
+	verdict *Verdict, previous int, name func(node uint64) string, fillOf func(*NodeSpace) api.Fill,
+) (worst api.InodeStatus) {
+	for i := range verdict.replicas {
+		replica := &verdict.replicas[i]
+		fill := fillOf(replica)
+		warning := fill.Warning(previous)
+		if warning == 0 || warning < worst.Warning {
+			continue
+		}
+
+		if warning > worst.Warning {
+			worst = api.InodeStatus{Warning: warning}
+		}
+		worst.Nodes = append(worst.Nodes, name(replica.Node))
+		if fill.Percent() > worst.Fill().Percent() {
+			worst.Used = fill.Used
+			worst.Available = fill.Available
+		}
+	}
+	slices.Sort(worst.Nodes)
+	return worst
+}
+
+// fill returns the inodes that are used and available on a file system with freeBytes of free
+// space. It returns zero if the bytes will run out first, as each file takes a block. That is
+// always so where ZFS and XFS derive their free inodes from their free bytes.
+func (i Inodes) fill(freeBytes uint64) api.Fill {
+	const blockBytes = 4 << 10
+	if i.Free >= freeBytes/blockBytes {
+		return api.Fill{}
+	}
+	return api.DiskFill(i.Free, i.Total, i.Reserved())
 }
 
 func describeFast(verdict *Verdict, name func(node uint64) string) *api.FastSpaceStatus {

@@ -63,6 +63,32 @@ func TestLargeDisksFillUp(t *testing.T) {
 	})
 }
 
+// TestInodesRunLow has disks with plenty of bytes, whose inodes are being used up.
+func TestInodesRunLow(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var percent atomic.Uint64
+		tuning := nodetest.WithSpace(func(string) (uint64, uint64, error) { return 1 << 39, 1 << 40, nil })
+		tuning.Files = func(string) (free, total uint64) { return (100 - percent.Load()) * 1e5, 1e7 }
+		c := nodetest.NewWithVolume(t, nodetest.Options{Tuning: tuning})
+		c.AwaitInSync(3)
+
+		await := func(code string) {
+			t.Helper()
+			c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool {
+				return len(s.Alerts) == 1 && s.Alerts[0].Code == code &&
+					strings.Contains(s.Alerts[0].Text, "nodes a, b and c") &&
+					strings.Contains(s.Alerts[0].Text, "inodes")
+			})
+		}
+		percent.Store(81)
+		await("space-low")
+		percent.Store(91)
+		await("nearly-full")
+		percent.Store(70)
+		c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool { return len(s.Alerts) == 0 })
+	})
+}
+
 // TestFullFromFirstRefusal leaves some room after the refused write, as shrinking logs do.
 func TestFullFromFirstRefusal(t *testing.T) {
 	for code, limit := range map[string]func(*nodetest.Cluster){
