@@ -345,7 +345,7 @@ const (
 	// disk has it.
 	SeverityRisk Severity = "at risk"
 	// SeverityDown means that the clients of a volume get no response, or cannot write because it
-	// or one of its exports is full.
+	// is full.
 	SeverityDown Severity = "down"
 	// SeverityCutOff means that the queried node cannot reach any other node, so the cluster's
 	// state is unknown.

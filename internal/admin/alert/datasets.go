@@ -57,13 +57,9 @@ var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.Datase
 
 		alert := quotaAlert(volume, quota, "export "+quota.Path)
 		if isUsedUp(quota) {
+			// The severity stays. A quota exists so that one tenant cannot cause trouble for all,
+			// and that includes making the cluster look as if it were down.
 			alert.Text = "clients cannot write because " + alert.Text
-
-			// A claim's owner has chosen its size, and can raise it. Among thousands of claims,
-			// one is always full, and must not make the whole cluster look as if it were down.
-			if quota.Claim == "" {
-				alert.Severity = api.SeverityDown
-			}
 		}
 		found(alert)
 	}

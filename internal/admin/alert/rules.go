@@ -787,10 +787,10 @@ var rules = []Rule{
 		Action: "run the command again. It keeps what has been copied",
 	},
 	{
-		Code: codeExportQuota, Severity: api.SeverityAttention, find: exportQuota, Benign: true,
+		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,
 		Message: "volume V: export X has used N % of its quota",
 		Meaning: "the export has used 80 % or more of its bytes or files. Once the quota is used up, clients get " +
-			"ENOSPC, and the severity is DOWN unless the export belongs to a Kubernetes claim. " +
+			"ENOSPC. " +
 			"The ten fullest exports of a volume are reported",
 		Action: "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",
 	},

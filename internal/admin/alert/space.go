@@ -20,8 +20,6 @@ const (
 	codeSizeLimit  = "size-limit"
 	codeNearlyFull = "nearly-full"
 	codeSpaceLow   = "space-low"
-
-	codeExportQuota = "export-quota"
 )
 
 // describeFunc returns the alert about a volume that is short of space on some nodes.
@@ -385,20 +383,14 @@ func sizeAlert(volume *api.VolumeStatus) finding {
 	return withReclaim(alert, volume.SizeLacks(), volume)
 }
 
-// IsAboutSpace reports whether the alerts with the given code can say that a volume or an export is
-// full.
-func IsAboutSpace(code string) bool {
-	return code == codeFull || code == codeSizeLimit || code == codeExportQuota
-}
+// IsAboutSpace reports whether the alerts with the given code can say that a volume is full.
+func IsAboutSpace(code string) bool { return code == codeFull || code == codeSizeLimit }
 
 // onlyRefusesWrites reports whether an alert is about a full volume whose clients still get
 // responses. That is as urgent as an outage, but is none.
 func (s *view) onlyRefusesWrites(alert *api.Alert) bool {
 	if !IsAboutSpace(alert.Code) {
 		return false
-	}
-	if alert.Code == codeExportQuota {
-		return true // no write waits for a quota
 	}
 
 	waits := func(volume api.VolumeStatus) bool { return concerns(alert, volume.Name) && volume.Space.WritesWait }

@@ -130,8 +130,8 @@ func TestExportQuotaSeverity(t *testing.T) {
 		{"below the warning", 80<<30 - 1, "", api.SeverityOK, false},
 		{"at the warning", 80 << 30, "", api.SeverityAttention, false},
 		{"room for a write", 100<<30 - 1<<20, "", api.SeverityAttention, false},
-		{"no room for a write", 100<<30 - 900<<10, "", api.SeverityDown, true},
-		{"beyond the quota", 120 << 30, "", api.SeverityDown, true},
+		{"no room for a write", 100<<30 - 900<<10, "", api.SeverityAttention, true},
+		{"beyond the quota", 120 << 30, "", api.SeverityAttention, true},
 		{"a full claim", 100 << 30, "shop/db", api.SeverityAttention, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

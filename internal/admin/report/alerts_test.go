@@ -99,7 +99,6 @@ func TestEventsOfFullVolume(t *testing.T) {
 	}{
 		{"still nearly full", "size-limit", event.Warning, time.Hour, api.SeverityAttention, ""},
 		{"reaches its size", "size-limit", event.Warning, time.Second, api.SeverityDown, event.Critical},
-		{"uses up a quota", "export-quota", event.Warning, time.Second, api.SeverityDown, event.Critical},
 		{"still full", "size-limit", event.Critical, time.Hour, api.SeverityDown, ""},
 		{"full a moment ago", "size-limit", event.Critical, time.Minute, api.SeverityAttention, ""},
 		{"has room again", "size-limit", event.Critical, time.Hour, api.SeverityAttention, event.Warning},

@@ -14,7 +14,7 @@ const unknown = ["plain", "Unknown"];
 
 function clientsAnswer({ volumes, groups: allGroups = [], alerts: allAlerts = [] }) {
   // A full volume still responds, unless its writes are waiting.
-  const aboutSpace = (alert) => ["volume-full", "size-limit", "export-quota"].includes(alert.code);
+  const aboutSpace = (alert) => ["volume-full", "size-limit"].includes(alert.code);
   const waits = (alert) =>
     volumes?.some(({ name, down, space }) => (down || space?.writes_wait) && concerns(alert, name));
   const alerts = allAlerts.filter((alert) => !aboutSpace(alert) || waits(alert));
