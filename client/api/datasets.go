@@ -314,8 +314,7 @@ const (
 	MaxSummarized = 10
 	// MaxStatusExports limits VolumeStatus.Exports.
 	MaxStatusExports = 100
-	// QuotaWarning is the fraction of a limit from which a quota is nearly used up. The alert about
-	// an export's quota begins earlier, at SpaceLow.
+	// QuotaWarning is the fraction of a limit from which an alert is raised.
 	QuotaWarning = 0.9
 )
 

@@ -512,7 +512,7 @@ var examples = []struct {
 			},
 		}),
 		summary(api.DatasetSummary{
-			ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 7}, Limit: api.Usage{Files: 10}}},
+			ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}},
 		}),
 		"holdfast quota set main /home --files",
 	},

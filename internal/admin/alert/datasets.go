@@ -51,7 +51,7 @@ func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject string, o
 var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(finding)) {
 	for i := range summary.ExportQuotas {
 		quota := &summary.ExportQuotas[i]
-		if quota.Used.Fraction(quota.Limit) < api.SpaceLow/100.0 {
+		if quota.Used.Fraction(quota.Limit) < api.QuotaWarning {
 			continue
 		}
 

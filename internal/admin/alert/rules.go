@@ -789,7 +789,7 @@ var rules = []Rule{
 	{
 		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,
 		Message: "volume V: export X has used N % of its quota",
-		Meaning: "the export has used 80 % or more of its bytes or files. Once the quota is used up, clients get " +
+		Meaning: "the export has used 90 % or more of its bytes or files. Once the quota is used up, clients get " +
 			"ENOSPC. " +
 			"The ten fullest exports of a volume are reported",
 		Action: "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",

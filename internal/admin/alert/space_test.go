@@ -127,8 +127,8 @@ func TestExportQuotaSeverity(t *testing.T) {
 		want        api.Severity
 		cannotWrite bool
 	}{
-		{"below the warning", 80<<30 - 1, "", api.SeverityOK, false},
-		{"at the warning", 80 << 30, "", api.SeverityAttention, false},
+		{"below the warning", 90<<30 - 1, "", api.SeverityOK, false},
+		{"at the warning", 90 << 30, "", api.SeverityAttention, false},
 		{"room for a write", 100<<30 - 1<<20, "", api.SeverityAttention, false},
 		{"no room for a write", 100<<30 - 900<<10, "", api.SeverityAttention, true},
 		{"beyond the quota", 120 << 30, "", api.SeverityAttention, true},

@@ -148,9 +148,9 @@ func TestEventsAreBounded(t *testing.T) {
 	}
 }
 
-func TestClientOfEnclosingExportKeepsItsOptions(t *testing.T) {
+func TestClientOfEnclosingExport(t *testing.T) {
 	outer := config.NewExport("/data")
-	outer.Clients = []config.Client{{Match: "10.0.0.0/24", Options: []string{"rw"}}}
+	outer.Clients = []config.Client{{Match: "10.0.0.0/24", Options: []string{"rw", "no_root_squash"}}}
 	inner := config.NewExport("/data/web")
 	inner.Clients = []config.Client{{Match: "10.1.0.80", Options: []string{"ro"}}}
 	spec := config.VolumeSpec{Exports: []config.Export{outer, inner}}
@@ -169,7 +169,10 @@ func TestClientOfEnclosingExportKeepsItsOptions(t *testing.T) {
 		Flavor: rpc.AuthSys,
 	}}
 	refused, _ := record.Explain("main", table)
-	if !strings.Contains(refused.Text, "/data as 10.0.0.0/24:rw") || !strings.Contains(refused.Command, "10.0.0.7:rw") {
-		t.Errorf("got %+v, want the entry of /data in the text, and its options in the command", refused)
+	if want := "10.0.0.0/24:rw,no_root_squash of /data"; !strings.Contains(refused.Text, want) {
+		t.Errorf("got the text %q, want %q in it", refused.Text, want)
+	}
+	if want := "10.0.0.7:ro,root_squash"; !strings.Contains(refused.Command, want) {
+		t.Errorf("got the command %q, want %q in it", refused.Command, want)
 	}
 }

@@ -37,11 +37,9 @@ func (r *Record) Explain(volumeName string, table *export.Table) (api.RefusedCli
 		entry := table.Entry(target, r.Client)
 		options = r.diagnose(target, entry, &refused)
 		if outer, outerEntry := r.enclosingEntry(table, target); entry == nil && outerEntry != nil {
-			// The administrator who added the nested export may not have meant to take anything
-			// away.
-			refused.Text = "it may use " + outer.Path + " as " + entryText(outerEntry) +
-				", but only the client list of the nested export applies there"
-			options = r.withPort(outerEntry.Options.Strings())
+			// The options stay those that suit the nested export, which may be stricter on purpose.
+			refused.Text += ", and the entry " + entryText(outerEntry) + " of " + outer.Path +
+				" does not apply in a nested export"
 		}
 	}
 	if refused.Reason == "" {
