@@ -53,7 +53,8 @@ func newHost(n network, log *slog.Logger) *Host {
 	return host
 }
 
-// Close shuts down the Host. No Manager may use it afterward.
+// Close shuts down the Host. A Manager may still release its address afterward, because a node that
+// has failed does not wait for its volumes, but it must not acquire one.
 func (h *Host) Close() error {
 	h.guests.close()
 	h.orphans.close()

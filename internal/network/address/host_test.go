@@ -73,6 +73,34 @@ func TestHostShares(t *testing.T) {
 	})
 }
 
+// TestManagerOutlivesHost closes in the order of a node whose disk hangs. That node exits without
+// waiting for its volumes, which may just be releasing their addresses.
+func TestManagerOutlivesHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := newHost(&fakeNetwork{}, slog.New(slog.DiscardHandler))
+		m, err := New(Config{
+			Host:    host,
+			Prefix:  netip.MustParsePrefix("10.94.0.100/24"),
+			MayHold: func() bool { return true },
+			Logger:  host.log,
+			Peers:   func() []netip.Addr { return []netip.Addr{nodeIP} },
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Acquire(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := host.Close(); err != nil {
+			t.Error(err)
+		}
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // TestFrameFilterFits checks that filters stay within the kernel's limit of 4096 instructions.
 func TestFrameFilterFits(t *testing.T) {
 	for _, n := range []int{0, 1, maxFilteredAddrs / 2, maxFilteredAddrs, 10 * maxFilteredAddrs} {

@@ -64,8 +64,9 @@ type sentry struct {
 	nodeMACs *nodeMACSet
 	ownMACs  []net.HardwareAddr // this machine's MAC addresses
 
-	ended chan struct{}
-	work  sync.WaitGroup
+	ended   chan struct{}
+	closing sync.Once
+	work    sync.WaitGroup
 
 	mu            sync.Mutex
 	registrations map[netip.Addr][]*registration // by monitored address
@@ -270,8 +271,10 @@ func (s *sentry) handleMessage(msg *message) {
 	}
 }
 
-// close stops the sentry and waits for its goroutines to exit.
-func (s *sentry) close() {
+// close stops the sentry and waits for its goroutines to exit. It may be called more than once.
+func (s *sentry) close() { s.closing.Do(s.stop) }
+
+func (s *sentry) stop() {
 	close(s.ended)
 
 	s.mu.Lock()
