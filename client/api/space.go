@@ -14,9 +14,10 @@ const (
 // Fill is the space that is taken, and the space that clients can still write, in bytes or inodes.
 type Fill struct{ Used, Available uint64 }
 
-// DiskFill returns the Fill of a file system. Its reserve counts as neither used nor available.
-func DiskFill(free, total, reserve uint64) Fill {
-	return Fill{Used: total - min(total, free), Available: free - min(free, reserve)}
+// DiskFill returns the Fill of a file system. Holdfast's reserve counts as neither used nor
+// available, and neither does the unusable space, as in df(1).
+func DiskFill(free, total, unusable, reserve uint64) Fill {
+	return Fill{Used: total - min(total, free+unusable), Available: free - min(free, reserve)}
 }
 
 // SizeFill returns the Fill of a volume's size.
@@ -55,7 +56,9 @@ func (f Fill) share(percent int) uint64 {
 }
 
 // Disk returns the Fill of the fullest disk.
-func (s *SpaceStatus) Disk() Fill { return DiskFill(s.FreeBytes, s.TotalBytes, s.ReserveBytes) }
+func (s *SpaceStatus) Disk() Fill {
+	return DiskFill(s.FreeBytes, s.TotalBytes, s.UnusableBytes, s.ReserveBytes)
+}
 
 // Level returns SpaceFull, SpaceNearlyFull, SpaceLow or 0 for the fullest disk. A disk is also
 // nearly full if less than twice the reserve is free, which on a small disk comes first.
@@ -115,13 +118,14 @@ func (s *SpaceStatus) Lacks() uint64 {
 // AsDisk describes a fast part as if it were the disk with the file data.
 func (s *FastSpaceStatus) AsDisk() *SpaceStatus {
 	return &SpaceStatus{
-		Node:         s.Node,
-		FreeBytes:    s.FreeBytes,
-		TotalBytes:   s.TotalBytes,
-		ReserveBytes: s.ReserveBytes,
-		Full:         len(s.LowNodes) > 0,
-		Warning:      s.Warning,
-		Fullest:      s.Fullest,
+		Node:          s.Node,
+		FreeBytes:     s.FreeBytes,
+		TotalBytes:    s.TotalBytes,
+		UnusableBytes: s.UnusableBytes,
+		ReserveBytes:  s.ReserveBytes,
+		Full:          len(s.LowNodes) > 0,
+		Warning:       s.Warning,
+		Fullest:       s.Fullest,
 	}
 }
 

@@ -660,6 +660,8 @@ type SpaceStatus struct {
 	Node       string `json:"node,omitempty"` // the node with that file system
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
+	// UnusableBytes is neither used nor free, such as the blocks that ext4 reserves for root.
+	UnusableBytes uint64 `json:"unusable_bytes,omitzero"`
 	// ReserveBytes is the space that must stay free. The volume cannot grow while less than this is
 	// free. It exceeds the volume's setting if the volumes on that disk need more.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
@@ -710,6 +712,8 @@ type FastSpaceStatus struct {
 	Node       string `json:"node,omitempty"` // the node with that fast part
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
+	// UnusableBytes is neither used nor free, such as the blocks that ext4 reserves for root.
+	UnusableBytes uint64 `json:"unusable_bytes,omitzero"`
 	// ReserveBytes is the space that must stay free there for the volume to grow.
 	ReserveBytes uint64 `json:"reserve_bytes"`
 	// MetadataBytes is about what the volume's metadata and smallest files take on each fast part.

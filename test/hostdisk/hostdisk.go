@@ -32,7 +32,7 @@ func Crowded(status string) (crowded, only bool) {
 func TempDir(t testing.TB) string {
 	t.Helper()
 	dir := t.TempDir()
-	if space, err := vfs.SpaceOf(dir); err != nil || space.Free > space.Total/4 {
+	if space, err := vfs.SpaceOf(dir); err != nil || space.Free > (space.Total-space.Unusable)/4 {
 		return dir
 	}
 

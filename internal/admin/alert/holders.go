@@ -79,6 +79,9 @@ func (h *holders) advice() string {
 func (h *holders) String() string {
 	text := fmt.Sprintf("The disk has %s, of which %s is free, and the reserve is %s",
 		humanize.IBytes(h.space.TotalBytes), humanize.IBytes(h.space.FreeBytes), humanize.IBytes(h.space.ReserveBytes))
+	if unusable := h.space.UnusableBytes; unusable > h.space.TotalBytes/100 {
+		text = sentences(text, "The file system keeps another "+humanize.IBytes(unusable)+" for itself or for root")
+	}
 
 	named := min(len(h.volumes), maxNamedHolders)
 	for _, volume := range h.volumes[:named] {

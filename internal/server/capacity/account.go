@@ -402,6 +402,7 @@ func (a *Account) measure(now time.Time, load *Load, reserve uint64) (allowance,
 	both.space.Fast = peerreport.FastSpace{
 		Free:     fast.space.Free,
 		Total:    fast.space.Total,
+		Unusable: fast.space.Unusable,
 		Reserve:  fast.space.Reserve,
 		Files:    fast.space.Files,
 		AllFiles: fast.space.AllFiles,
@@ -434,6 +435,7 @@ func (t *tenant) assess(now time.Time, usage Usage, need needs) peerreport.Space
 	space := peerreport.Space{
 		Free:         usage.Free,
 		Total:        usage.Total,
+		Unusable:     usage.Unusable,
 		Files:        usage.Inodes.Free,
 		AllFiles:     usage.Inodes.Total,
 		Reserve:      need.reserve,

@@ -96,13 +96,19 @@ func (d *Disk) files() vfs.FS {
 
 // Space returns the free space and the size of the disk, in bytes.
 func (d *Disk) Space() (free, total uint64, err error) {
+	space, err := d.measure()
+	return space.Free, space.Total, err
+}
+
+func (d *Disk) measure() (space vfs.Space, err error) {
 	if d.MeasureSpace != nil {
-		return d.MeasureSpace(d.Data)
+		space.Free, space.Total, err = d.MeasureSpace(d.Data)
+		return space, err
 	}
 
-	space, err := vfs.SpaceOf(d.Data)
+	space, err = vfs.SpaceOf(d.Data)
 	d.marginBytes.Store(space.Margin())
-	return space.Free, space.Total, err
+	return space, err
 }
 
 // SpaceToOpen returns the free space, and an error if it is too little to open a replica and none
@@ -137,6 +143,7 @@ func (i Inodes) Reserved() uint64 { return min(reservedInodes, i.Total/inodesSha
 // Usage describes a disk's capacity and free space.
 type Usage struct {
 	Free, Total uint64 // bytes
+	Unusable    uint64 // see vfs.Space
 	Inodes      Inodes
 	BallastUsed bool // the ballast has not been recreated yet
 }
@@ -150,10 +157,14 @@ func (u Usage) Below(reserve uint64) bool {
 // Usage returns the disk's current usage.
 func (d *Disk) Usage() (usage Usage, err error) {
 	usage.BallastUsed = d.ballastUsed.Load()
-	usage.Free, usage.Total, err = d.Space()
+	space, err := d.measure()
 	if err != nil {
 		return usage, err
 	}
+
+	usage.Free = space.Free
+	usage.Total = space.Total
+	usage.Unusable = space.Unusable
 	usage.Inodes, err = d.Inodes()
 	return usage, err
 }

@@ -60,10 +60,11 @@ func (g *Gauge) Describe(
 
 	least := &verdict.Least
 	status := api.SpaceStatus{
-		Node:         name(least.Node),
-		FreeBytes:    least.Free,
-		TotalBytes:   least.Total,
-		ReserveBytes: least.Reserve,
+		Node:          name(least.Node),
+		FreeBytes:     least.Free,
+		TotalBytes:    least.Total,
+		UnusableBytes: least.Unusable,
+		ReserveBytes:  least.Reserve,
 	}
 	for _, short := range verdict.Short {
 		status.LowNodes = append(status.LowNodes, name(short.Node))
@@ -82,11 +83,11 @@ func (g *Gauge) Describe(
 	status.Inodes = g.rateInodes(verdict, name)
 	status.Full = verdict.Full || status.Refused
 	status.Fullest = fullest(verdict, &status, name, func(replica *NodeSpace) api.Fill {
-		return api.DiskFill(replica.Free, replica.Total, replica.Reserve)
+		return api.DiskFill(replica.Free, replica.Total, replica.Unusable, replica.Reserve)
 	})
 	if fast := status.Fast; fast != nil {
 		fast.Fullest = fullest(verdict, fast.AsDisk(), name, func(replica *NodeSpace) api.Fill {
-			return api.DiskFill(replica.Fast.Free, replica.Fast.Total, replica.Fast.Reserve)
+			return api.DiskFill(replica.Fast.Free, replica.Fast.Total, replica.Fast.Unusable, replica.Fast.Reserve)
 		})
 	}
 
@@ -186,16 +187,17 @@ func (i Inodes) fill(freeBytes uint64) api.Fill {
 	if i.Free >= freeBytes/blockBytes {
 		return api.Fill{}
 	}
-	return api.DiskFill(i.Free, i.Total, i.Reserved())
+	return api.DiskFill(i.Free, i.Total, 0 /* unusable */, i.Reserved())
 }
 
 func describeFast(verdict *Verdict, name func(node uint64) string) *api.FastSpaceStatus {
 	least := &verdict.LeastFast
 	status := &api.FastSpaceStatus{
-		Node:         name(least.Node),
-		FreeBytes:    least.Fast.Free,
-		TotalBytes:   least.Fast.Total,
-		ReserveBytes: least.Fast.Reserve,
+		Node:          name(least.Node),
+		FreeBytes:     least.Fast.Free,
+		TotalBytes:    least.Fast.Total,
+		UnusableBytes: least.Fast.Unusable,
+		ReserveBytes:  least.Fast.Reserve,
 	}
 
 	for _, short := range verdict.ShortFast {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/client/api"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
@@ -68,5 +69,17 @@ func TestNoWarningOfDynamicInodes(t *testing.T) {
 		if got := inodeWarning(new(Gauge), report); got.Warning != 0 {
 			t.Errorf("%s: got %+v, want no warning", name, got)
 		}
+	}
+}
+
+// TestBlocksReservedForRoot takes an ext4 of 1000 GiB that df(1) shows as 79 % full.
+func TestBlocksReservedForRoot(t *testing.T) {
+	own := NodeSpace{Node: 1, Space: peerreport.Space{Total: 1000 << 30, Free: 200 << 30, Unusable: 50 << 30}}
+	verdict := Decide(own, volume.Footprint{}, &core.Status{})
+	status := new(Gauge).Describe(&verdict, volume.Footprint{}, true /* leads */, func(uint64) string { return "a" })
+
+	if used := status.Disk().Used; used != 750<<30 || status.UsedPercent != 79 || status.Warning != 0 {
+		t.Errorf("got %d GiB used, %d %% and the warning %d, want 750, 79 and none",
+			used>>30, status.UsedPercent, status.Warning)
 	}
 }

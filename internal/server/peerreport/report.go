@@ -13,6 +13,8 @@ type Space struct {
 	Free, Total uint64
 	// Reserve is what must stay free: the volume's setting, or more if the disk's replicas need it.
 	Reserve uint64
+	// Unusable is the part of Total that is neither used nor free; see vfs.Space.
+	Unusable uint64
 	// Files and AllFiles are the free and total inodes. Both are 0 if inodes are allocated on
 	// demand.
 	Files, AllFiles uint64
@@ -31,6 +33,7 @@ type Space struct {
 // FastSpace is like Space for the disk that holds a replica's log and metadata.
 type FastSpace struct {
 	Free, Total, Reserve uint64
+	Unusable             uint64
 	Files, AllFiles      uint64
 	Below                bool
 	// Ceiling and Brim are the replica's limits for a txn.MetadataRoom.
@@ -83,12 +86,12 @@ type Report struct {
 
 // numbers and flags list the fields in the order of the encoding. A later release may only append
 // to them: a reader ignores what it does not know, and takes what is missing as zero.
-func (r *Report) numbers() [29]*uint64 {
+func (r *Report) numbers() [31]*uint64 {
 	return [...]*uint64{
 		&r.Free, &r.Total, &r.Reserve, &r.Files, &r.AllFiles, &r.Ceiling, &r.Brim, &r.Share, &r.LogEnd,
 		&r.DigestIndex, &r.Checked, &r.Repaired, &r.Lost, &r.Obstacles, &r.Reaches, &r.Missing, &r.Fetched, &r.Rate,
 		&r.Fast.Free, &r.Fast.Total, &r.Fast.Reserve, &r.Fast.Files, &r.Fast.AllFiles, &r.Fast.Ceiling, &r.Fast.Brim,
-		&r.Count, &r.RemovalEnd, &r.CPULimit, &r.CPUAvailable,
+		&r.Count, &r.RemovalEnd, &r.CPULimit, &r.CPUAvailable, &r.Unusable, &r.Fast.Unusable,
 	}
 }
 

@@ -37,6 +37,8 @@ func KindOf(f File) Kind {
 type Space struct {
 	Kind        Kind
 	Free, Total uint64
+	// Unusable is neither in use nor part of Free, such as the blocks that ext4 reserves for root.
+	Unusable uint64
 	// Uncommitted is what has been written since Btrfs last committed a transaction. It is not part
 	// of Free, and neither is the space that has been freed since then; see Commit.
 	Uncommitted uint64
@@ -83,7 +85,12 @@ func statSpace(dir string) (Space, error) {
 		return Space{}, &fs.PathError{Op: "get the free space of", Path: dir, Err: err}
 	}
 	unit := uint64(stat.Frsize)
-	return Space{Kind: Kind(stat.Type), Free: stat.Bavail * unit, Total: stat.Blocks * unit}, nil
+	return Space{
+		Kind:     Kind(stat.Type),
+		Free:     stat.Bavail * unit,
+		Total:    stat.Blocks * unit,
+		Unusable: (stat.Bfree - min(stat.Bfree, stat.Bavail)) * unit,
+	}, nil
 }
 
 // readCounter returns the number in a file of sysfs, or 0 if that is hidden from this process.
