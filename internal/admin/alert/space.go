@@ -157,7 +157,8 @@ func inodesAlert(volume *api.VolumeStatus, inodes *api.InodeStatus) finding {
 		alert.Detail = fastInodesDetail
 	}
 
-	figures := fmt.Sprintf("Only %d more inodes can be used before clients cannot write, and freeing %d ends this alert",
+	figures := fmt.Sprintf(
+		"Only %d more inodes can be used before clients cannot write, and freeing %d ends this alert",
 		inodes.Available, inodes.Fill().Excess(inodes.Warning))
 	alert.Detail = sentences(figures, alert.Detail)
 	return alert
