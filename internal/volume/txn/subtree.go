@@ -12,8 +12,8 @@ import (
 // point into it must stop working, or they would bypass its client list. If it shares the dataset
 // of that export, a mirror's transfer or a restore can also move files out of it, which its own
 // clients must then not follow. The subtree check covers both: it follows Inode.Parent from a file
-// up to the nearest export. All other handles stay valid, so no other client notices the new
-// export.
+// up to the nearest export. All other handles stay valid, except those that it cannot check; see
+// schema.Handle.Unchecked.
 //
 // Parent is exact for directories, and for files that never had a second name. For the others it
 // may lead to another export or to a removed directory, and clients can bring that about at will.
