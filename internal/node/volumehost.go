@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
@@ -96,6 +97,7 @@ func (h diskHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.
 	cfg.Incarnations = node.ledger.Incarnations(uint64(vol.ID))
 	cfg.Ticks = &node.ticks
 	cfg.Name = func(member transport.MemberID) string { return node.nodeName(member.Node()) }
+	cfg.Zone = node.cascadeZone
 	if wrap := node.tuning.Log; wrap != nil {
 		cfg.Log = wrap(h.disk.Dir.Volume(vol.Spec.Name, vol.ID), cfg.Log)
 	}
@@ -118,6 +120,16 @@ func (h diskHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.
 		return nil, fmt.Errorf("record the new replica: %w", err)
 	}
 	return created, nil
+}
+
+// cascadeZone returns the zone of a member's node, and whether the member may be part of a cascade.
+func (n *Node) cascadeZone(member uint64) (zone string, ok bool) {
+	state := n.state()
+	node := state.Node(transport.MemberID(member).Node())
+	if node == nil || state.Version < clusterversion.Cascade {
+		return "", false
+	}
+	return node.Zone, true
 }
 
 // volumeConfig returns the configuration for this node's member of a volume.

@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 )
 
 // station is a link endpoint: a node ID, or a client number offset by clientStations.
@@ -84,8 +85,11 @@ func (n *network) send(msg raftpb.Message) {
 	from := station(msg.From)
 	to := station(msg.To)
 	link := n.link(from, to)
-	if n.blocked(from, to) || link.chance(n.drop) {
+	if n.blocked(from, to) || link.chance(n.drop) || world.cascading.drops(&msg) {
 		return
+	}
+	if msg.Type == transport.MsgPassed {
+		world.stats.Passed += len(msg.Entries)
 	}
 
 	copies := 1

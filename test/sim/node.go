@@ -456,6 +456,7 @@ func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (er
 		Fatal:           sp.fatal,
 		Logger:          quiet,
 		Incomplete:      sp.rebuilding,
+		Zone:            node.world.cascading.zone,
 		MayBuffer:       volume.MayBuffer,
 		LossEntry:       sp.lossEntry,
 		Boot:            node.boot(),

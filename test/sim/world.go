@@ -68,6 +68,7 @@ type Stats struct {
 	Entries       uint64
 	Leaders       int
 	Snapshots     int
+	Passed        int // entries that one follower has passed on to another
 	Unknown       int // histories that the checker gave up on
 	Checks        int // comparisons of all replicas
 	Resumed       int // snapshots that continued an interrupted one
@@ -120,6 +121,7 @@ type World struct {
 
 	cfg       Config
 	faults    Faults
+	cascading cascading
 	now       int64 // true time in ns since the start
 	queue     eventQueue
 	seq       uint64
@@ -246,6 +248,7 @@ func (w *World) init() {
 	}
 	w.inherits = w.drawPredecessor()
 
+	w.cascading = newCascading(w)
 	w.net.init(w)
 	w.intruder = w.stream("intruder")
 	w.populate()

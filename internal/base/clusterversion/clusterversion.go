@@ -179,7 +179,6 @@ const FormerNodeEvents = release12
 // enclosing export, and confines handles by a subtree check instead of making them all stale.
 const SharedDatasets = release12
 
-// OrderedBackups records in a backup where its snapshots stand in the volume's log.
 // OrderedBackups records in a backup where its snapshots stand in the volume's log, and its time
 // zone.
 const OrderedBackups = release12
@@ -187,3 +186,6 @@ const OrderedBackups = release12
 // RestoresInPlace lets a restore merge files into existing directories, and keeps the records of
 // recent restores in the volume.
 const RestoresInPlace = release12
+
+// Cascade lets a leader send a stream of entries to one follower through another.
+const Cascade = release12

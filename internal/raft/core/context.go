@@ -78,9 +78,10 @@ func decodeDeposition(encoded uint64) (delay time.Duration, count int) {
 	return decodeDuration(encoded &^ depositionCountMask), int(encoded & depositionCountMask)
 }
 
-// echo is the context of a MsgHeartbeatResp. Two more values travel in fields of the message that
+// echo is the context of a MsgHeartbeatResp. More values travel in fields of the message that
 // neither Raft nor release 1.0 uses: Index is the length of the promise, and LogTerm the delay for
-// which the sender was deposed (see encodeDeposition). Both are in nanoseconds.
+// which the sender was deposed (see encodeDeposition). Both are in nanoseconds. Vote is the sender's
+// receivedIndex, which release 1.1 ignores too.
 type echo struct {
 	beatSentAt int64 // the heartbeat's clock value, or 0 if the sender made no promise
 	peerReport
@@ -165,6 +166,40 @@ func cutSum(b []byte) (sum uint32, rest []byte, ok bool) {
 		return 0, nil, false
 	}
 	return binary.BigEndian.Uint32(b), b[4:], true
+}
+
+// order is the context of a MsgPassOn.
+type order struct {
+	to uint64 // the member that gets the entries
+	// join identifies that member's place in the chain, and acked is the last index that it has
+	// acknowledged. Both are 0 if it may get the entries from elsewhere too.
+	join, acked uint64
+	// sums is the context of the MsgApp that the order stands for.
+	sums []byte
+}
+
+const orderBytes = 24 // without the checksums
+
+func (o order) encode() []byte {
+	b := make([]byte, 0, orderBytes+len(o.sums))
+	b = binary.BigEndian.AppendUint64(b, o.to)
+	b = binary.BigEndian.AppendUint64(b, o.join)
+	b = binary.BigEndian.AppendUint64(b, o.acked)
+	return append(b, o.sums...)
+}
+
+// decodeOrder is the inverse of order.encode. It returns false if b is too short.
+func decodeOrder(b []byte) (order, bool) {
+	if len(b) < orderBytes {
+		return order{}, false
+	}
+
+	return order{
+		to:    binary.BigEndian.Uint64(b),
+		join:  binary.BigEndian.Uint64(b[8:]),
+		acked: binary.BigEndian.Uint64(b[16:]),
+		sums:  b[orderBytes:],
+	}, true
 }
 
 // encodeNonce returns the context of a MsgProbe, which the MsgProbeReply repeats.

@@ -48,6 +48,9 @@ type Config struct {
 	// LossEntry, if not nil, returns the first entry of a leader that may be missing acknowledged
 	// entries, because a majority lost power while they were buffered.
 	LossEntry func() []byte
+	// Zone, if not nil, returns the zone of a member's node. A leader sends streams of entries
+	// through a cascade of the members for which ok is true. The function must not block.
+	Zone func(member uint64) (zone string, ok bool)
 	// ID is this replica's member ID. It must not be 0.
 	ID uint64
 	// Peers are the members of the group's initial configuration, and must be the same on all
@@ -126,6 +129,10 @@ type Core struct {
 	pair       pairTracker
 	buffer     buffering
 	reuse      reuse
+	stream     stream
+	cascade    cascade
+	catchUp    catchUp
+	passer     passer
 	quiet      quiescence
 	outbox     outbox
 
@@ -216,6 +223,10 @@ func assemble(now int64, cfg Config) *Core {
 	core.pair = pairTracker{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
 	core.buffer = buffering{member: shared, insync: &core.insync, pair: &core.pair}
 	core.reuse = reuse{member: shared, install: &core.install}
+	core.stream = stream{member: shared}
+	core.cascade = cascade{member: shared, stream: &core.stream, reuse: &core.reuse}
+	core.catchUp = catchUp{member: shared, stream: &core.stream}
+	core.passer = passer{member: shared, install: &core.install, reuse: &core.reuse}
 	core.quiet = quiescence{
 		member:   shared,
 		install:  &core.install,
@@ -224,6 +235,7 @@ func assemble(now int64, cfg Config) *Core {
 		handover: &core.handover,
 		insync:   &core.insync,
 		pair:     &core.pair,
+		cascade:  &core.cascade,
 	}
 	core.outbox = outbox{
 		member:   shared,
@@ -234,6 +246,7 @@ func assemble(now int64, cfg Config) *Core {
 		handover: &core.handover,
 		insync:   &core.insync,
 		reuse:    &core.reuse,
+		cascade:  &core.cascade,
 	}
 
 	core.log.snapshot = core.install.source
@@ -321,6 +334,8 @@ func (c *Core) membersChanged() {
 	// A message to a removed member may still refer to the data of existing entries.
 	c.reuse.excludeExisting()
 	c.insync.confChanged()
+	c.cascade.membersChanged()
+	c.catchUp.laggard = 0
 
 	// Once a majority can form without this member, it may miss committed entries.
 	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.pair.inEveryMajority()
@@ -356,6 +371,7 @@ func (c *Core) Tick(now int64) {
 	}
 	c.lease.adjustBound()
 	c.buffer.onTick()
+	c.passer.onTick()
 	if handled := c.tickQuietly(); handled {
 		return
 	}
@@ -393,6 +409,13 @@ func (c *Core) noticeStall() {
 
 // tickLeader does a leader's periodic work. Several of the steps can end its leadership.
 func (c *Core) tickLeader() {
+	// These come first, while Raft has no messages that were meant for the present chain.
+	if c.stream.isMeasured() {
+		c.stream.onTick()
+		c.cascade.onTick()
+		c.catchUp.onTick()
+	}
+
 	// Raft counts its own timeouts in its ticks, so those follow the timing. Until the followers
 	// grant leases of that length, further heartbeats are needed in between.
 	switch {
@@ -401,7 +424,7 @@ func (c *Core) tickLeader() {
 		c.memory.onTick(c.lease.ready)
 		c.rawNode.Tick()
 		c.lease.heartbeatSent()
-	case c.lease.heartbeatDue():
+	case c.lease.heartbeatDue() || c.cascade.isWatching():
 		c.outbox.sendHeartbeats(0 /* commit */)
 	}
 	c.outbox.sendCommits()
@@ -426,6 +449,11 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 		return
 	}
 	if durable.IsWitness(msg.From) && !c.insync.admitWitness(&msg) {
+		return
+	}
+
+	if msg.Type == transport.MsgPassed {
+		c.stepPassed(msg)
 		return
 	}
 
@@ -464,6 +492,11 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 		return
 	}
 
+	mayWait := msg.Type == transport.MsgPassOn || (msg.Type == raftpb.MsgApp && msg.RejectHint == mayBeEarly)
+	if mayWait && c.passer.hold(&msg) {
+		return
+	}
+
 	if c.admit(&msg) {
 		c.election.step(msg)
 	}
@@ -473,6 +506,7 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 		c.election.step(vote)
 	}
 	c.afterStep()
+	c.stepWaiting()
 }
 
 // admit lets the mechanisms consume their fields of a message, and reports whether the message may
@@ -484,7 +518,11 @@ func (c *Core) admit(msg *raftpb.Message) bool {
 		// Raft does not use Vote in a MsgApp, so it carries the leader's offer to buffer.
 		c.buffer.leaderOffered = msg.Vote == mayBuffer
 		msg.Vote = 0
+		msg.RejectHint = 0 // see mayBeEarly
 		return !c.memory.contradicts(msg)
+	case transport.MsgPassOn:
+		c.passer.passOn(msg)
+		return false
 	case raftpb.MsgAppResp:
 		return c.admitAppendResponse(msg)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
@@ -496,6 +534,7 @@ func (c *Core) admit(msg *raftpb.Message) bool {
 		return c.memory.admitHeartbeat(msg)
 	case raftpb.MsgHeartbeatResp:
 		c.lease.takeEcho(msg)
+		c.stream.takeReport(msg)
 		msg.Context = nil // Raft would take it for the ID of a ReadIndex request
 		steppedDown := c.learnUnfinished(msg)
 		return !steppedDown
@@ -570,6 +609,7 @@ func (c *Core) afterStep() {
 func (c *Core) stateChanged(before, after state) {
 	// In another role or term, it is no longer known what refers to the data of existing entries.
 	c.reuse.excludeExisting()
+	c.passer.reset()
 
 	newLeader := after.lead != before.lead
 	newTerm := after.term != before.term
@@ -607,8 +647,15 @@ func (c *Core) startTerm() {
 		peer.sentIndex = 0
 		peer.releasedIndex = 0
 		peer.heldCommit = nil
+		peer.probe = probe{}
 		peer.acks = acks{}
+		peer.received = 0
+		peer.pursuit = pursuit{}
 	}
+
+	c.stream.startTerm()
+	c.cascade.startTerm()
+	c.catchUp.startTerm()
 
 	c.proposedBytes = 0
 	minWindow := min(c.cfg.MessageBytes, c.cfg.InflightBytes)
@@ -645,6 +692,7 @@ func (c *Core) endTerm() {
 	}
 
 	c.insync.reset()
+	c.stream.pending = nil
 	c.proposedBytes = 0
 	c.lease.endTerm()
 	c.handover.end()
@@ -698,7 +746,7 @@ func (c *Core) propose(now int64, data [][]byte, prepared preparedSums) (int, er
 	}
 
 	taken := 0
-	for taken < len(data) && c.flowControl.admits(c.proposedBytes, len(data[taken])) {
+	for taken < len(data) && c.admits(0 /* bytesAhead */, len(data[taken])) {
 		entries, size := nextBatch(data[taken:], c.cfg.MessageBytes)
 		if err := c.rawNode.Step(raftpb.Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
 			break // Raft's own limit; retry after more entries are applied
@@ -707,6 +755,7 @@ func (c *Core) propose(now int64, data [][]byte, prepared preparedSums) (int, er
 		c.proposedBytes += size
 		taken += len(entries)
 		c.flowControl.proposed(now, c.proposedBytes)
+		c.catchUp.proposed(size)
 	}
 
 	// afterStep hands the checksums to the log and to the followers, along with the entries.
@@ -740,7 +789,10 @@ func nextBatch(data [][]byte, maxBytes uint64) (entries []raftpb.Entry, size uin
 // admits reports whether Propose would accept an entry of the given size if it came after
 // bytesAhead of other new entries.
 func (c *Core) admits(bytesAhead uint64, size int) bool {
-	return c.Leads() && !c.handover.active && c.flowControl.admits(c.proposedBytes+bytesAhead, size)
+	if !c.Leads() || c.handover.active {
+		return false
+	}
+	return c.flowControl.admits(c.proposedBytes+bytesAhead, size) && c.catchUp.admits(bytesAhead)
 }
 
 // ProposeConfChange proposes a membership change.

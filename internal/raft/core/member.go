@@ -116,8 +116,17 @@ type peer struct {
 	// sent. heldCommit is a held-back message of this term; see holdCommit.
 	sentIndex  uint64
 	heldCommit *raftpb.Message
+	probe      probe
 	acks       acks
 	denial     denial
+
+	// received is the last entry of this term that had reached the peer, written or not, when it
+	// last answered a heartbeat. It is 0 if unknown.
+	received uint64
+	pursuit  pursuit
+	// missingEntries is the sum of cascade.compareFollowers in the present period.
+	missingEntries uint64
+	catchUp        catchUpSample
 }
 
 // setReport records what the peer has said in response to the heartbeat sent at beatSentAt, which

@@ -2,6 +2,7 @@ package core
 
 import (
 	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
 )
@@ -17,6 +18,7 @@ type outbox struct {
 	handover *handover
 	insync   *insync
 	reuse    *reuse
+	cascade  *cascade
 
 	// report is the driver's report to the leader.
 	report []byte
@@ -34,10 +36,13 @@ func (o *outbox) emit(msg raftpb.Message) {
 	o.send(msg)
 }
 
-// send adds this package's extensions to a message, and adds the message to the output. Unlike
-// emit, it never holds the message back.
+// send adds this package's extensions to a message, and adds the message to the output or sends it
+// through the cascade. Unlike emit, it never holds the message back.
 func (o *outbox) send(msg raftpb.Message) {
 	o.annotate(&msg)
+	if msg.Type == raftpb.MsgApp && o.cascade.divert(&msg) {
+		return
+	}
 	o.out.Messages = append(o.out.Messages, msg)
 }
 
@@ -73,6 +78,7 @@ func (o *outbox) annotate(msg *raftpb.Message) {
 		msg.Context = o.echoContext(beat)
 		msg.Index = uint64(o.lease.grantFor(beat))
 		msg.LogTerm = o.lease.deposition.report(o.now)
+		msg.Vote = o.receivedIndex()
 		if snapshot := o.install.unfinished; snapshot != nil {
 			// The leader may not know that this entry is committed; see Core.learnUnfinished.
 			msg.Commit = snapshot.Index
@@ -121,6 +127,31 @@ func (o *outbox) holdCommit(msg *raftpb.Message) bool {
 	return true
 }
 
+// thinProbe removes the entries from a MsgApp that repeats the last probe. Raft repeats a probe at
+// each heartbeat until it is answered. Behind a backlog, or on a slow link, those copies would
+// take many times longer to send than the answer does to come.
+func (o *outbox) thinProbe(msg *raftpb.Message) {
+	peer := o.peer(msg.To)
+	repeats := peer.probe.sent && peer.probe.index == msg.Index
+	peer.probe = probe{}
+
+	isLarge := msg.Index < peer.sentIndex && payloadBytes(msg.Entries) > o.cfg.MessageBytes/2
+	if !isLarge || o.rawNode.Status().Progress[msg.To].State != tracker.StateProbe {
+		return
+	}
+
+	peer.probe = probe{sent: true, index: msg.Index}
+	if repeats {
+		msg.Entries = nil
+	}
+}
+
+// probe is the last message to a member, if Raft has sent it to find the end of that member's log.
+type probe struct {
+	sent  bool
+	index uint64
+}
+
 // sendCommits sends the messages that holdCommit held back.
 func (o *outbox) sendCommits() {
 	for _, id := range o.members {
@@ -165,9 +196,9 @@ func (o *outbox) echoContext(beat heartbeat) []byte {
 }
 
 // strays counts the voters, other than the leader, that recently sent this replica a message.
-// Followers never message each other, so these voters are not following the leader, for example
-// because their link to it is down. A leader that wants to step down needs to know that they are
-// up.
+// Followers message each other only in a cascade, which does not count here. So these voters are
+// not following the leader, for example because their link to it is down. A leader that wants to
+// step down needs to know that they are up.
 func (o *outbox) strays() int {
 	count := 0
 	for id, peer := range o.peers {

@@ -19,6 +19,7 @@ type quiescence struct {
 	handover *handover
 	insync   *insync
 	pair     *pairTracker
+	cascade  *cascade
 
 	quiescent bool
 	// idleSince is when the group became idle, with the log ending at idleIndex.
@@ -136,7 +137,7 @@ func (q *quiescence) settled() bool {
 
 	serving := q.now < q.lease.servingUntil()
 	membersChanging := q.conf.Joint() || !q.inVoters(q.cfg.ID)
-	if !serving || membersChanging {
+	if !serving || membersChanging || q.cascade.isWatching() {
 		return false
 	}
 	outOfSync := len(q.witnesses) > 0 && len(q.insync.outOfSyncVoters()) > 0

@@ -18,7 +18,7 @@ func (c *Core) Take() Output {
 		c.lease.assertJustified()
 	}
 
-	c.out.Reusable = c.reuse.take()
+	c.out.Reusable = c.reuse.take(c.passer.reusableUpTo())
 	out := c.out
 	c.out = Output{}
 
@@ -41,8 +41,10 @@ func (c *Core) collect() {
 		ready := c.rawNode.Ready()
 		c.memory.stampLoss(ready.Entries)
 		c.buffer.classify(ready.Entries)
+		c.stream.appended(ready.Entries)
 		c.route(ready.Messages)
 	}
+	c.cascade.endCall()
 	c.insync.release(c.buffer.durableUpTo(), c.outbox.send)
 
 	// The checksums and the offer to buffer apply only to the entries of the current call.
@@ -98,6 +100,8 @@ func (c *Core) route(messages []raftpb.Message) {
 			c.election.attachCommit(&msg)
 			c.outbox.emit(msg)
 		case msg.Type == raftpb.MsgApp:
+			c.cascade.observe(&msg)
+			c.outbox.thinProbe(&msg)
 			if held := c.outbox.holdCommit(&msg); !held {
 				c.buffer.offer(&msg)
 				c.outbox.emit(msg)
@@ -137,6 +141,7 @@ func (c *Core) appendWork(msg raftpb.Message, votes []raftpb.Message) AppendWork
 		c.lastIndex = msg.Entries[n-1].Index
 		c.lastTerm = msg.Entries[n-1].Term
 		c.pair.trackChanges(msg.Entries)
+		c.passer.appended(msg.Entries)
 	}
 
 	// Responses alone need no sync, because the data that they acknowledge is in this work item or
@@ -167,6 +172,7 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 	}
 	if n := len(work.Entries); n > 0 {
 		c.memory.markStable(work.Entries[n-1].Term)
+		c.passer.written()
 	}
 	c.buffer.appended(work)
 	c.stableConfIndex = max(c.stableConfIndex, work.confIndex)
@@ -197,6 +203,7 @@ func (c *Core) ApplyDone(now int64, work *ApplyWork) {
 			// The entry is one of this leader's proposals, and no longer counts as in flight.
 			c.proposedBytes -= min(c.proposedBytes, uint64(len(entry.Data)))
 			c.flowControl.applied(now, uint64(len(entry.Data)))
+			c.stream.appliedBytes += uint64(len(entry.Data))
 		}
 		c.applied = max(c.applied, entry.Index)
 	}

@@ -22,8 +22,9 @@ type reuse struct {
 // data.
 func (r *reuse) excludeExisting() { r.upTo = max(r.upTo, r.lastIndex) }
 
-// take returns the entries that have become reusable since the last call.
-func (r *reuse) take() Reusable {
+// take returns the entries that have become reusable since the last call. A follower needs those
+// after passedUpTo for the cascade.
+func (r *reuse) take(passedUpTo uint64) Reusable {
 	// During a snapshot, it is unclear what still refers to the entries.
 	if len(r.install.sends) > 0 || r.install.incoming() {
 		r.excludeExisting()
@@ -31,7 +32,7 @@ func (r *reuse) take() Reusable {
 
 	// A follower keeps its last entries in case it takes over. A leader waits for the
 	// acknowledgements, which show that the transport has finished reading the data.
-	upTo := r.applied - min(r.applied, TakeoverEntries)
+	upTo := min(r.applied-min(r.applied, TakeoverEntries), passedUpTo)
 	if r.isLeader() {
 		upTo = r.applied
 		for _, id := range r.members {

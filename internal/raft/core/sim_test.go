@@ -2,6 +2,7 @@ package core
 
 import (
 	"bytes"
+	"cmp"
 	"container/heap"
 	"context"
 	"encoding/binary"
@@ -54,7 +55,7 @@ type sim struct {
 	cut       map[[2]uint64]bool // from, to
 	ready     map[uint64]uint64  // term of LeaderReady -> node
 	doubts    int                // NoNewerReplica events
-	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied, beats int }
+	stats     struct{ readies, transfers, snapshots, wipes, crashes, applied, beats, passed int }
 	chaos     bool
 	steady    bool   // no write takes much longer than the others
 	wiped     uint64 // node that lost its disk and has not recovered
@@ -68,6 +69,11 @@ type sim struct {
 	changes       int
 	ahead         bool // witnesses run ahead, on purpose
 	power         power
+
+	// zones, if not nil, allows a cascade. wires, if not nil, replaces the random network.
+	zones         map[uint64]string
+	wires         *wires
+	inflightBytes uint64
 }
 
 type simNode struct {
@@ -103,6 +109,7 @@ type simNode struct {
 	unread              bool  // its state is unreadable, so it cannot produce snapshots
 	hangs               bool  // its disk is hung
 	crawls              int64 // maximum duration of each write
+	oldRelease          bool  // it does not know the messages of a cascade
 }
 
 type simEvent struct {
@@ -286,8 +293,9 @@ func (n *simNode) start() {
 	}
 
 	cfg.Timing = group.timing
-	cfg.MessageBytes = 512
-	cfg.InflightBytes = 4096
+	cfg.MessageBytes = simMessageBytes
+	cfg.InflightBytes = cmp.Or(group.inflightBytes, 4096)
+	cfg.Zone = func(member uint64) (string, bool) { return group.zones[member], group.zones != nil }
 	cfg.ApplyBytes = 1024
 	cfg.Seed = group.rng.Uint64()
 	cfg.Incomplete = func() bool { return n.fetching }
@@ -644,7 +652,18 @@ func (s *sim) send(msg raftpb.Message) {
 	if msg.Type == raftpb.MsgHeartbeat {
 		s.stats.beats++
 	}
+	if msg.Type == transport.MsgPassed {
+		s.stats.passed++
+	}
+	if msg.Type == raftpb.MsgHeartbeatResp && s.byID[msg.From].oldRelease {
+		msg.Vote = 0
+	}
+
 	s.note(traceSend, msg.From, msg.To, uint64(msg.Type), msg.Index)
+	if s.wires != nil {
+		s.wires.send(msg)
+		return
+	}
 	if s.cut[[2]uint64{msg.From, msg.To}] || s.rng.Float64() < s.drop {
 		return
 	}
@@ -665,25 +684,29 @@ func (s *sim) send(msg raftpb.Message) {
 		}
 		s.after(delay, func() {
 			from.sending = slices.DeleteFunc(from.sending, func(other *raftpb.Message) bool { return other == &msg })
-			to := s.byID[msg.To]
-			if to.core == nil {
-				return
-			}
-
-			received := msg
-			received.Context = slices.Clone(msg.Context)
-			received.Entries = slices.Clone(msg.Entries)
-			take := func() {
-				to.core.Step(to.clock(), received)
-				to.flush()
-			}
-			if s.now < to.paused {
-				to.guarded(0, take)
-				return
-			}
-			take()
+			s.byID[msg.To].receive(msg)
 		})
 	}
+}
+
+// receive processes a message that has arrived, as soon as the node runs.
+func (n *simNode) receive(msg raftpb.Message) {
+	unknownType := n.oldRelease && (msg.Type == transport.MsgPassOn || msg.Type == transport.MsgPassed)
+	if n.core == nil || unknownType {
+		return
+	}
+
+	msg.Context = slices.Clone(msg.Context)
+	msg.Entries = slices.Clone(msg.Entries)
+	take := func() {
+		n.core.Step(n.clock(), msg)
+		n.flush()
+	}
+	if n.s.now < n.paused {
+		n.guarded(0, take)
+		return
+	}
+	take()
 }
 
 func (n *simNode) sendSnapshot(work SnapshotWork) {
@@ -1019,6 +1042,9 @@ func (s *sim) settle() {
 			}
 		}
 		s.t.Fatalf("the group does not come together; members %v, wanted %v", s.members, s.want)
+	}
+	if s.t.Failed() {
+		return
 	}
 	if a := s.leader().sm.Applied(); a < s.acked {
 		s.t.Fatalf("applied %d, but %d was acknowledged", a, s.acked)

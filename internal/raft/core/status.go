@@ -111,7 +111,9 @@ type PeerStatus struct {
 	Match, Lag, Applied uint64
 	// InSync means that the member receives entries as they are appended and has all committed
 	// entries, except very recent entries that a majority committed without it.
-	InSync        bool
+	InSync bool
+	// Upstream is the follower that passes a stream of entries on to the member, or 0.
+	Upstream      transport.MemberID
 	Snapshot      bool // a snapshot is being sent to the member
 	SnapshotBytes int64
 	// SnapshotLeftNS is the estimated time until the snapshot is sent, or 0 if unknown.
@@ -201,7 +203,8 @@ func (c *Core) Status(now int64) Status {
 		c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
 			ready := c.handover.canTakeOver(now, id, typ, &progress, flagsMild)
 			complete := c.install.hasAllData(now, id, &progress)
-			status.addProgress(transport.MemberID(id), &progress, c.insync.keepsUp(now, id), ready, complete)
+			keepsUp := c.insync.keepsUp(now, id) || c.cascade.keepsUp(id)
+			status.addProgress(transport.MemberID(id), &progress, keepsUp, ready, complete)
 		})
 	}
 	return status
@@ -256,6 +259,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 	}
 
 	status.Snapshot = c.install.sendsTo(id)
+	status.Upstream = transport.MemberID(c.cascade.upstream(id))
 	return status
 }
 

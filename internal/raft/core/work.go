@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// Message types in addition to Raft's own. Their values are part of the wire format.
+// Message types in addition to Raft's own. Their values are part of the wire format. Package
+// transport defines two more, which it must tell from the others.
 const (
 	// MsgProbe is sent by a blank replica to all other members before it participates. Context is a
 	// nonce, and LogTerm is a hash of the configured members.

@@ -203,7 +203,8 @@ func (r *Replica) processAndUnlock() {
 // processInbox feeds all pending input to the Core and dispatches its output.
 func (r *Replica) processInbox() {
 	input := r.inbox.take(r.spareMessages)
-	receivedBytes := entryBytes(input.messages)
+	// Entries that wait for earlier ones count as received by the iteration in which they stop.
+	receivedBytes := entryBytes(input.messages) + int(r.core.WaitingBytes())
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
@@ -246,6 +247,7 @@ func (r *Replica) processInbox() {
 		r.propose(now)
 	}
 	r.dispatch(now)
+	receivedBytes -= int(r.core.WaitingBytes())
 	r.unwritten.advance(receivedBytes, len(input.appended), r.pendingAppends.Load())
 	if news {
 		r.news.Signal()

@@ -29,7 +29,7 @@ func (l outlineLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 const maxReads = 4096
 
 // send sends msgs, overwriting the slice in the process. Messages whose entries must be read from
-// disk go through the read worker. To keep entries in order, so does any later MsgApp for the same
+// disk go through the read worker. To keep entries in order, so do any later entries for the same
 // member.
 func (r *Replica) send(now int64, msgs []raftpb.Message) {
 	direct := msgs[:0]
@@ -59,7 +59,7 @@ type pendingReads map[uint64]int
 // needsReadWorker reports whether msg lacks the data of its entries, or must stay behind a message
 // that does.
 func (p pendingReads) needsReadWorker(msg *raftpb.Message) bool {
-	if msg.Type != raftpb.MsgApp {
+	if msg.Type != raftpb.MsgApp && msg.Type != transport.MsgPassed {
 		return false
 	}
 	return p[msg.To] != 0 || wal.IsOutline(msg.Entries)

@@ -92,9 +92,10 @@ type Config struct {
 	Clock        Clock
 	// Seed randomizes the election timeouts.
 	Seed uint64
-	// Incomplete and SharesFullDisk are as in core.Config.
+	// Incomplete, SharesFullDisk and Zone are as in core.Config.
 	Incomplete     func() bool
 	SharesFullDisk func(report []byte) bool
+	Zone           func(member uint64) (zone string, ok bool)
 	// MayBuffer and LossEntry are as in core.Config. Boot identifies the machine's current boot. If
 	// it is empty, this replica makes every entry durable before it acknowledges it.
 	MayBuffer func(entry []byte) bool
@@ -355,6 +356,7 @@ func load(cfg Config) (core.Config, error) {
 		Solitary:       cfg.Solitary,
 		Incomplete:     cfg.Incomplete,
 		SharesFullDisk: cfg.SharesFullDisk,
+		Zone:           cfg.Zone,
 		MayBuffer:      cfg.MayBuffer,
 		LossEntry:      cfg.LossEntry,
 	}, err

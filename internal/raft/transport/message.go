@@ -40,6 +40,17 @@ const (
 	maxEntries      = 1 << 18
 )
 
+// The types of message with which a leader sends entries to one follower through another (see "The
+// cascade" in core/DESIGN.md). Both have the fields of the MsgApp that they stand for, except as
+// noted. They need clusterversion.Cascade.
+const (
+	// MsgPassOn orders its receiver to send a MsgPassed. It has no entries. RejectHint is the index
+	// of the last entry, and Context names the member that gets them.
+	MsgPassOn raftpb.MessageType = 67
+	// MsgPassed carries the entries. From is the follower that sends it, and RejectHint the leader.
+	MsgPassed raftpb.MessageType = 68
+)
+
 // ErrBadFrame is wrapped by every error about data that a correct peer would never send.
 var ErrBadFrame = errors.New("transport: malformed frame")
 

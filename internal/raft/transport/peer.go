@@ -85,8 +85,16 @@ const (
 // do not delay heartbeats and votes.
 func (p *peer) send(group *Group, msg *raftpb.Message) {
 	switch msg.Type {
-	case raftpb.MsgApp, raftpb.MsgAppResp:
+	case raftpb.MsgApp, raftpb.MsgAppResp, MsgPassed:
 		p.bulk.put(group, msg)
+	case MsgPassOn:
+		// An order may be for entries that the peer has had for a while, so it must not wait behind
+		// large ones. After small ones, it saves both nodes a packet by sharing theirs.
+		if p.bulk.holdsSmallWrite() {
+			p.bulk.put(group, msg)
+		} else {
+			p.control.put(group, msg)
+		}
 	default:
 		p.control.put(group, msg)
 	}
@@ -205,6 +213,15 @@ func (l *lane) isHalfEmpty() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.heldBytesLocked() <= l.maxQueuedBytes/2
+}
+
+// holdsSmallWrite reports whether messages are queued that the next flush will write at once.
+func (l *lane) holdsSmallWrite() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	backlog := l.writing || l.hasUnsentData
+	return !backlog && l.queuedBytes > 0 && l.queuedBytes < inlineBytes
 }
 
 // put queues a message, or drops it if there is no connection or the queue is full. The caller must

@@ -1,0 +1,474 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/transport"
+)
+
+// gigabit is the rate of a port of 1 Gbit/s; see wires.
+const gigabit = 110
+
+// newWiredSim returns a group with a leader, on ports of the given rate.
+func newWiredSim(t *testing.T, seed uint64, copies int, rate float64) *sim {
+	t.Helper()
+	group := newSim(t, seed, copies)
+	group.zones = map[uint64]string{}
+	group.inflightBytes = 32 * simMessageBytes
+	group.useWires(rate)
+
+	if !group.until(5*time.Second, group.hasLeader) {
+		t.Fatal("no leader")
+	}
+	group.run(time.Second)
+	return group
+}
+
+// startCopy starts a stream of large writes, as when a client copies a file.
+func (s *sim) startCopy() *writer { return s.startWriter(simMessageBytes, 16 /* depth */) }
+
+// others returns the nodes other than this one.
+func (n *simNode) others() []*simNode {
+	return slices.DeleteFunc(slices.Clone(n.s.nodes), func(other *simNode) bool { return other == n })
+}
+
+// chain returns the members of this leader's cascade.
+func (n *simNode) chain() (nodes []*simNode) {
+	for _, hop := range n.core.cascade.chain {
+		nodes = append(nodes, n.s.byID[hop.id])
+	}
+	return nodes
+}
+
+// checkInSync fails unless this leader reports all followers that are up as in sync, and their logs
+// are close to its own.
+func (n *simNode) checkInSync(t *testing.T) {
+	t.Helper()
+	status := n.core.Status(n.clock())
+	for _, peer := range status.Peers {
+		follower := n.s.byID[uint64(peer.ID)]
+		if follower.core == nil {
+			continue
+		}
+
+		if !peer.InSync {
+			t.Errorf("member %d is not in sync", peer.ID)
+		}
+		if missing := n.missingAt(follower); missing > 15 {
+			t.Errorf("member %d is missing %d full messages", peer.ID, missing)
+		}
+	}
+}
+
+// missingAt returns how much of what this leader has applied a follower has not received, in full
+// messages.
+func (n *simNode) missingAt(follower *simNode) uint64 {
+	if follower.core.lastIndex >= n.core.applied {
+		return 0
+	}
+	missing, _ := n.log.Entries(follower.core.lastIndex+1, n.core.applied+1, 1<<30)
+	return payloadBytes(missing) / simMessageBytes
+}
+
+func TestStreamLeavesLeaderOnce(t *testing.T) {
+	tests := []struct {
+		name        string
+		copies      int
+		rate        float64
+		size, depth int
+		window      uint64 // in full messages
+	}{
+		{"large writes", 3, gigabit, simMessageBytes, 16, 32},
+		{"small writes", 3, gigabit, simMessageBytes / 16, 64, 32},
+		{"five copies", 5, gigabit, simMessageBytes, 16, 32},
+		{"five copies and small writes", 5, gigabit, simMessageBytes / 16, 64, 32},
+		{"100 Mbit/s", 3, gigabit / 10, simMessageBytes, 16, 32},
+		{"five copies on 100 Mbit/s", 5, gigabit / 10, simMessageBytes, 16, 32},
+		{"little memory", 3, gigabit, simMessageBytes, 16, 8},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			group := newSim(t, 1, test.copies)
+			group.zones = map[uint64]string{}
+			group.inflightBytes = test.window * simMessageBytes
+			group.useWires(test.rate)
+			group.run(2 * time.Second)
+
+			client := group.startWriter(test.size, test.depth)
+			timeFor := func(messages float64) time.Duration { return time.Duration(messages / test.rate * 1e9) }
+			group.run(timeFor(60))
+
+			got := client.measure(timeFor(300))
+			if got.share < 0.95 || got.sends > 1.05 {
+				t.Errorf("the stream gets %.2f of the link, and the leader sends it %.2f times", got.share, got.sends)
+			}
+			if joins := client.leader.core.cascade.joins; joins != uint64(test.copies-1) {
+				t.Errorf("members have joined the chain %d times, want once each", joins)
+			}
+			client.leader.checkInSync(t)
+
+			client.depth = 0
+			group.settle()
+			group.run(3 * time.Second)
+			if chain := client.leader.chain(); len(chain) > 0 {
+				t.Error("the chain outlasts the stream")
+			}
+		})
+	}
+}
+
+// TestDirectStreamIsSlow shows that the other tests would notice if there were no cascade.
+func TestDirectStreamIsSlow(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	group.zones = nil
+
+	got := group.startCopy().measure(2 * time.Second)
+	if got.share > 0.55 || got.sends < 1.95 {
+		t.Errorf("the stream gets %.2f of the link, and the leader sends it %.2f times", got.share, got.sends)
+	}
+}
+
+func TestSlowWritesDependOnNoFollower(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	for _, node := range group.nodes {
+		node.crawls = 20 * simMS
+	}
+
+	client := group.startWriter(8, 1 /* depth */)
+	group.run(3 * time.Second)
+	if joins := client.leader.core.cascade.joins; joins != 0 {
+		t.Errorf("members have joined a chain %d times", joins)
+	}
+}
+
+// chainFault disturbs one member of a chain, whose upstream may be the leader, and returns a
+// function that repairs it.
+type chainFault func(leader, upstream, member *simNode) (repair func())
+
+func cutOneWay(from, to *simNode) (repair func()) {
+	from.s.cut[[2]uint64{from.id, to.id}] = true
+	return func() { clear(from.s.cut) }
+}
+
+func slowLink(from, to *simNode, rate float64) (repair func()) {
+	from.s.wires.linkRate[link{from: from.id, to: to.id}] = rate
+	return func() { clear(from.s.wires.linkRate) }
+}
+
+var chainFaults = []struct {
+	name   string
+	inject chainFault
+}{
+	{"frozen", func(_, _, member *simNode) func() {
+		member.paused = member.s.now + int64(2*time.Second)
+		return func() {}
+	}},
+	{"dead", func(_, _, member *simNode) func() {
+		member.crash()
+		return member.start
+	}},
+	{"hung disk", func(_, _, member *simNode) func() {
+		member.hangs = true
+		return func() { member.hangs = false }
+	}},
+	{"slow disk", func(_, _, member *simNode) func() {
+		member.crawls = 1000 * simMS
+		return func() { member.crawls = 0 }
+	}},
+	{"older release", func(_, _, member *simNode) func() {
+		member.oldRelease = true
+		return func() { member.oldRelease = false }
+	}},
+	{"cut from its upstream", func(_, upstream, member *simNode) func() { return cutOneWay(upstream, member) }},
+	{"cut from the leader", func(leader, _, member *simNode) func() { return cutOneWay(leader, member) }},
+	{"cut toward the leader", func(leader, _, member *simNode) func() { return cutOneWay(member, leader) }},
+	{"link at a tenth", func(_, upstream, member *simNode) func() { return slowLink(upstream, member, gigabit/10) }},
+	{"link at half", func(_, upstream, member *simNode) func() { return slowLink(upstream, member, gigabit/2) }},
+}
+
+// TestChainFaults disturbs each member of a chain in each way, for two seconds.
+func TestChainFaults(t *testing.T) {
+	for _, copies := range []int{3, 5} {
+		for position := range copies - 1 {
+			for i, fault := range chainFaults {
+				t.Run(fmt.Sprintf("copies=%d,position=%d,%s", copies, position, fault.name), func(t *testing.T) {
+					seed := *firstSeed + uint64(i+position)
+					testChainFault(t, newWiredSim(t, seed, copies, gigabit), position, fault.inject)
+				})
+			}
+		}
+	}
+}
+
+func testChainFault(t *testing.T, group *sim, position int, inject chainFault) {
+	client := group.startCopy()
+	leader := client.leader
+	group.run(time.Second)
+
+	nodes := append([]*simNode{leader}, leader.chain()...)
+	if len(nodes) != len(group.nodes) {
+		t.Fatalf("the chain has %d members", len(nodes)-1)
+	}
+
+	client.longestWait = 0
+	client.longestPause = 0
+	repair := inject(leader, nodes[position], nodes[position+1])
+	during := client.measure(2 * time.Second)
+	repair()
+
+	if withoutCascade := 1 / float64(len(group.nodes)-1); during.share < 0.95*withoutCascade {
+		t.Errorf("during the fault, the stream gets %.2f of the link", during.share)
+	}
+	if client.longestPause > 400*time.Millisecond {
+		t.Errorf("the client got no answer for %v", client.longestPause)
+	}
+	t.Logf("share %.2f, pause %v, wait %v", during.share, client.longestPause, client.longestWait)
+
+	// All copies catch up although the stream goes on, and it returns to its full rate.
+	start := group.now
+	for client.measure(time.Second).share < 0.9 || len(leader.chain()) < len(group.nodes)-1 {
+		if group.now-start > int64(20*time.Second) {
+			t.Fatalf("the stream does not recover; the chain has %d members", len(leader.chain()))
+		}
+	}
+	t.Logf("recovered after %v", time.Duration(group.now-start))
+	leader.checkInSync(t)
+
+	if group.stats.readies != 1 {
+		t.Errorf("the group has had %d leaders", group.stats.readies)
+	}
+	client.depth = 0
+	group.settle()
+}
+
+// TestCommitDoesNotWaitForSecondHop cuts the followers off from each other, for good.
+func TestCommitDoesNotWaitForSecondHop(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	client := group.startCopy()
+	group.run(time.Second)
+
+	followers := client.leader.others()
+	group.cutLink(followers[0].id, followers[1].id)
+	client.longestPause = 0
+	got := client.measure(40 * time.Second)
+
+	// One message takes 9 ms, and twice as long while the leader sends it twice.
+	if client.longestPause > 50*time.Millisecond || got.share < 0.45 {
+		t.Errorf("the stream gets %.2f of the link, and has paused for %v", got.share, client.longestPause)
+	}
+	if joins := client.leader.core.cascade.joins; joins > 24 {
+		t.Errorf("members have joined a chain %d times, want ever longer pauses", joins)
+	}
+	for _, follower := range followers {
+		if missing := client.leader.missingAt(follower); missing > 15 {
+			t.Errorf("member %d is missing %d full messages", follower.id, missing)
+		}
+	}
+}
+
+func TestHeadIsChosenByMeasurement(t *testing.T) {
+	handicaps := map[string]func(*simNode){
+		"far away":  func(n *simNode) { n.s.wires.distance[n.id] = 20 * time.Millisecond },
+		"slow disk": func(n *simNode) { n.crawls = 30 * simMS },
+	}
+	for name, handicap := range handicaps {
+		for worse := range 2 {
+			t.Run(fmt.Sprintf("%s,follower=%d", name, worse), func(t *testing.T) {
+				group := newWiredSim(t, 1, 3, gigabit)
+				followers := group.leader().others()
+				handicap(followers[worse])
+
+				client := group.startCopy()
+				group.run(time.Second)
+				if chain := client.leader.chain(); len(chain) != 2 || chain[1] != followers[worse] {
+					t.Fatalf("the chain has %d members, and does not end with the worse follower", len(chain))
+				}
+				if got := client.measure(2 * time.Second); got.share < 0.95 {
+					t.Errorf("the stream gets %.2f of the link", got.share)
+				}
+			})
+		}
+	}
+}
+
+// TestSlowFollowerDoesNotSlowClients checks that a follower which cannot keep up is not waited for.
+func TestSlowFollowerDoesNotSlowClients(t *testing.T) {
+	handicaps := map[string]func(leader, follower *simNode){
+		"slow link": func(leader, follower *simNode) {
+			for _, other := range follower.others() {
+				slowLink(other, follower, gigabit/10)
+			}
+		},
+		"slow disk": func(_, follower *simNode) { follower.crawls = 900 * simMS },
+	}
+	for name, handicap := range handicaps {
+		t.Run(name, func(t *testing.T) {
+			group := newWiredSim(t, 1, 3, gigabit)
+			handicap(group.leader(), group.leader().others()[0])
+
+			// The stream has all of the leader's link that the slow follower does not use.
+			got := group.startCopy().measure(10 * time.Second)
+			if used := got.share * got.sends; used < 0.97 || got.share < 0.7 {
+				t.Errorf("the stream gets %.2f of the link, of which %.2f is used", got.share, used)
+			}
+		})
+	}
+}
+
+func TestCascadeSavesZones(t *testing.T) {
+	// The first zone is the leader's. The first follower is the slowest, which must not tempt the
+	// leader to reach it through another zone.
+	tests := []struct {
+		zones     string
+		crossings float64
+	}{
+		{"aaa", 0}, {"aab", 1}, {"abb", 1}, {"abc", 2}, {"aabbc", 2}, {"abcbc", 2}, {"aabab", 1},
+	}
+	for _, test := range tests {
+		t.Run(test.zones, func(t *testing.T) {
+			group := newWiredSim(t, 1, len(test.zones), gigabit)
+			nodes := append([]*simNode{group.leader()}, group.leader().others()...)
+			for i, node := range nodes {
+				group.zones[node.id] = test.zones[i : i+1]
+			}
+			nodes[1].crawls = 10 * simMS
+
+			client := group.startCopy()
+			group.run(time.Second)
+			got := client.measure(2 * time.Second)
+			if got.share < 0.95 || got.crossings > test.crossings+0.05 {
+				t.Errorf("the stream gets %.2f of the link, and crosses zones %.2f times", got.share, got.crossings)
+			}
+		})
+	}
+}
+
+func TestCascadeFollowsChangeOfZones(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	client := group.startCopy()
+	group.run(time.Second)
+
+	group.zones[client.leader.chain()[0].id] = "elsewhere"
+	group.run(2 * time.Second)
+	if got := client.measure(time.Second); got.share < 0.95 || got.crossings > 1.05 {
+		t.Errorf("the stream gets %.2f of the link, and crosses zones %.2f times", got.share, got.crossings)
+	}
+}
+
+// TestCascadeDoesNotDelayFailover compares the time without a leader after a crash in mid-stream.
+func TestCascadeDoesNotDelayFailover(t *testing.T) {
+	const rounds = 20
+	outage := func(zones map[uint64]string) (mean time.Duration) {
+		for seed := range uint64(rounds) {
+			group := newWiredSim(t, seed, 3, gigabit)
+			group.zones = zones
+			client := group.startCopy()
+			group.run(700 * time.Millisecond)
+
+			client.leader.crash()
+			start := group.now
+			if !group.until(2*time.Second, group.hasLeader) {
+				t.Fatal("no leader")
+			}
+			mean += time.Duration(group.now-start) / rounds
+		}
+		return mean
+	}
+
+	direct := outage(nil)
+	cascaded := outage(map[uint64]string{})
+	if cascaded > direct+DefaultTiming().Tick {
+		t.Errorf("a failover takes %v with a cascade, and %v without", cascaded, direct)
+	}
+}
+
+// TestSimulationWithCascade checks safety under random faults, with and without changes of members
+// and buffered entries.
+func TestSimulationWithCascade(t *testing.T) {
+	passed := 0
+	for seed := *firstSeed; seed < *firstSeed+seeds(200); seed++ {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			group := newSim(t, seed, []int{3, 5}[seed%2])
+			group.zones = map[uint64]string{}
+			group.changing = seed%3 == 1
+			group.power.buffering = seed%4 == 2
+			group.chaos = true
+			group.after(0, group.load)
+			group.after(500*simMS, group.injectFaults)
+			group.run(15 * time.Second)
+			group.settle()
+			passed += group.stats.passed
+		})
+	}
+
+	if passed == 0 {
+		t.Error("no entry was passed on")
+	}
+}
+
+// TestOrdersAreChecked gives a follower orders and entries that it must ignore.
+func TestOrdersAreChecked(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	client := group.startCopy()
+	group.run(100 * time.Millisecond)
+	client.depth = 0
+	group.settle()
+
+	leader := client.leader
+	follower := leader.others()[0]
+	other := leader.others()[1]
+	term := leader.core.Term()
+	last := leader.core.lastIndex
+
+	valid := raftpb.Message{
+		Type:       transport.MsgPassOn,
+		From:       leader.id,
+		To:         follower.id,
+		Term:       term,
+		Index:      last - 1,
+		LogTerm:    term,
+		RejectHint: last,
+		Context:    order{to: other.id}.encode(),
+	}
+	passed := func(msg *raftpb.Message) {
+		msg.Type = transport.MsgPassed
+		msg.From = other.id
+		msg.Index = last
+		msg.Entries = []raftpb.Entry{{Term: term, Index: last + 1}}
+	}
+
+	tests := map[string]func(*raftpb.Message){
+		"not from the leader":    func(msg *raftpb.Message) { msg.From = other.id },
+		"of another term":        func(msg *raftpb.Message) { msg.Term++ },
+		"without a receiver":     func(msg *raftpb.Message) { msg.Context = nil },
+		"to the follower itself": func(msg *raftpb.Message) { msg.Context = order{to: follower.id}.encode() },
+		"for no entries":         func(msg *raftpb.Message) { msg.Index = last },
+		"passed for a follower": func(msg *raftpb.Message) {
+			passed(msg)
+			msg.RejectHint = other.id
+		},
+		"passed for a later term": func(msg *raftpb.Message) {
+			passed(msg)
+			msg.RejectHint = leader.id
+			msg.Term++
+		},
+	}
+	for name, change := range tests {
+		msg := valid
+		change(&msg)
+		follower.core.Step(follower.clock(), msg)
+		if out := follower.core.Take(); len(out.Messages)+len(out.Appends) > 0 {
+			t.Errorf("a message %s has led to %+v", name, out)
+		}
+	}
+
+	follower.core.Step(follower.clock(), valid)
+	if out := follower.core.Take(); len(out.Messages) != 1 || len(out.Messages[0].Entries) != 1 {
+		t.Errorf("a valid order has led to %+v", out)
+	}
+}
