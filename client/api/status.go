@@ -533,6 +533,8 @@ type ReplicaStatus struct {
 	InSync bool   `json:"in_sync"`
 	// Behind is the age of the replica's newest data, if newer data has been committed since.
 	Behind time.Duration `json:"behind_ns,omitempty"`
+	// Upstream is the node through which the replica gets a stream of writes, if not the leader.
+	Upstream string `json:"upstream,omitempty"`
 	// Incomplete is set if an active member may lack more than the latest entries, as after its
 	// disk was replaced. Match and Behind may then describe the data that it has lost.
 	Incomplete bool `json:"incomplete,omitzero"`

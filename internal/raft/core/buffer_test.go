@@ -399,14 +399,18 @@ func TestHungFlushIsNoticed(t *testing.T) {
 	group.buffers()
 
 	leader := group.leader()
-	group.propose()
 	onlyFlushPending := func() bool {
 		disk := &leader.core.disk
 		idle := disk.appends.pending+disk.applies.pending == 0 && leader.core.applied == leader.core.lastIndex
 		return idle && disk.flushes.pending > 0
 	}
-	if !group.until(time.Second, onlyFlushPending) {
-		t.Fatal("no flush is pending")
+
+	// Whether the flush outlasts the rest of a write is a matter of chance.
+	for writes := 0; !group.until(20*time.Millisecond, onlyFlushPending); writes++ {
+		if writes == 50 {
+			t.Fatal("no flush is pending")
+		}
+		group.propose()
 	}
 
 	leader.hangs = true

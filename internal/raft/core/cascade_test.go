@@ -472,3 +472,29 @@ func TestOrdersAreChecked(t *testing.T) {
 		t.Errorf("a valid order has led to %+v", out)
 	}
 }
+
+// TestProbeIsNotRepeatedInFull lets a follower return on a link that takes many heartbeats to carry
+// one message.
+func TestProbeIsNotRepeatedInFull(t *testing.T) {
+	const missed = 4
+	group := newWiredSim(t, 1, 3, gigabit)
+	leader := group.leader()
+	follower := leader.others()[0]
+
+	follower.crash()
+	for range missed {
+		_, _ = leader.core.Propose(leader.clock(), [][]byte{make([]byte, simMessageBytes)})
+		leader.flush()
+		group.run(100 * time.Millisecond)
+	}
+
+	slowLink(leader, follower, 2 /* messages per second */)
+	follower.start()
+	group.settle()
+	group.run(20 * time.Second)
+
+	carried := group.wires.flow(link{from: leader.id, to: follower.id}).carried / simMessageBytes
+	if carried > missed+1 {
+		t.Errorf("the follower has missed %d messages, and was sent %.0f", missed, carried)
+	}
+}

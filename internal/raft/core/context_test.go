@@ -1,6 +1,7 @@
 package core
 
 import (
+	"bytes"
 	"encoding/hex"
 	"testing"
 )
@@ -38,10 +39,23 @@ func TestContextsAreFrozen(t *testing.T) {
 			"0201" + "0000000000000001" + "0000000000000002" + "0000000000000003" + "0000000000000004" +
 				"0000000000000005" + "0000000000000006" + "0d" + "6e",
 		},
+		{
+			order{to: 1, join: 2, acked: 3, sums: appendSum(nil, 4)}.encode(),
+			"0000000000000001" + "0000000000000002" + "0000000000000003" + "00000004",
+		},
 		{appendSum(encodeNonce(1), 2), "0000000000000001" + "00000002"},
 	} {
 		if got := hex.EncodeToString(tt.got); got != tt.want {
 			t.Errorf("got %s, want %s", got, tt.want)
 		}
 	}
+}
+
+func FuzzOrder(f *testing.F) {
+	f.Add(order{to: 1, join: 2, acked: 3, sums: appendSum(nil, 4)}.encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if got, ok := decodeOrder(b); ok && !bytes.Equal(got.encode(), b) {
+			t.Errorf("%x became %x", b, got.encode())
+		}
+	})
 }

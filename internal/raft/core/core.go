@@ -647,7 +647,7 @@ func (c *Core) startTerm() {
 		peer.sentIndex = 0
 		peer.releasedIndex = 0
 		peer.heldCommit = nil
-		peer.probe = probe{}
+		peer.probeIndex = 0
 		peer.acks = acks{}
 		peer.received = 0
 		peer.pursuit = pursuit{}

@@ -116,9 +116,10 @@ type peer struct {
 	// sent. heldCommit is a held-back message of this term; see holdCommit.
 	sentIndex  uint64
 	heldCommit *raftpb.Message
-	probe      probe
 	acks       acks
 	denial     denial
+	// probeIndex is the Index of the last MsgApp for the peer if that was a large probe, or else 0.
+	probeIndex uint64
 
 	// received is the last entry of this term that had reached the peer, written or not, when it
 	// last answered a heartbeat. It is 0 if unknown.

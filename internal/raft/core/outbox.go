@@ -127,29 +127,23 @@ func (o *outbox) holdCommit(msg *raftpb.Message) bool {
 	return true
 }
 
-// thinProbe removes the entries from a MsgApp that repeats the last probe. Raft repeats a probe at
-// each heartbeat until it is answered. Behind a backlog, or on a slow link, those copies would
-// take many times longer to send than the answer does to come.
+// thinProbe removes the entries from a large MsgApp that repeats the last probe. Raft repeats a
+// probe at each heartbeat until it is answered. Behind a backlog, or on a slow link, those copies
+// would take many times longer to send than the answer does to come.
 func (o *outbox) thinProbe(msg *raftpb.Message) {
 	peer := o.peer(msg.To)
-	repeats := peer.probe.sent && peer.probe.index == msg.Index
-	peer.probe = probe{}
 
-	isLarge := msg.Index < peer.sentIndex && payloadBytes(msg.Entries) > o.cfg.MessageBytes/2
-	if !isLarge || o.rawNode.Status().Progress[msg.To].State != tracker.StateProbe {
-		return
-	}
-
-	peer.probe = probe{sent: true, index: msg.Index}
-	if repeats {
+	// An empty probe at index 0 would get no answer that counts; see admitAppendResponse.
+	resent := msg.Index > 0 && msg.Index < peer.sentIndex
+	isLarge := resent && payloadBytes(msg.Entries) > o.cfg.MessageBytes/2
+	switch {
+	case !isLarge || o.rawNode.Status().Progress[msg.To].State != tracker.StateProbe:
+		peer.probeIndex = 0
+	case msg.Index == peer.probeIndex:
 		msg.Entries = nil
+	default:
+		peer.probeIndex = msg.Index
 	}
-}
-
-// probe is the last message to a member, if Raft has sent it to find the end of that member's log.
-type probe struct {
-	sent  bool
-	index uint64
 }
 
 // sendCommits sends the messages that holdCommit held back.

@@ -264,6 +264,10 @@ func (s *Server) replicaStatus(
 		Incomplete: peer.Active && !complete,
 	}
 
+	if peer.Upstream != 0 {
+		member.Upstream = state.NodeName(peer.Upstream.Node())
+	}
+
 	switch {
 	case member.Witness:
 		member.Role = "witness"
