@@ -93,10 +93,10 @@ func (cs *cascade) membersChanged() {
 	cs.pauses = nil
 }
 
-// patience returns how long a member of the chain may hold up the others, in nanoseconds. That is
-// as long as a calm group waits for its leader. It does not grow with the timing, because a needless
-// return to direct messages costs little.
-func (mb *member) patience() int64 { return int64(mb.pacing.floor.ElectionTimeout()) }
+// chainTimeout returns how long a member of the chain may hold up the others, in nanoseconds. That
+// is as long as a calm group waits for its leader. It does not grow with the timing, because a
+// needless return to direct messages costs little.
+func (mb *member) chainTimeout() int64 { return int64(mb.pacing.floor.ElectionTimeout()) }
 
 // position returns a member's position in the chain, or -1.
 func (cs *cascade) position(id uint64) int {
@@ -451,7 +451,7 @@ func (cs *cascade) inTransit(h hop) bool { return cs.peer(h.id).received < h.ord
 // tolerance returns by how many nanoseconds a member may fall behind the one before it. A message
 // counts only when all of it has arrived, which takes long on a slow link.
 func (cs *cascade) tolerance() int64 {
-	return cs.patience() + timeFor(cs.cfg.MessageBytes, cs.speed.requiredRate())
+	return cs.chainTimeout() + timeFor(cs.cfg.MessageBytes, cs.speed.requiredRate())
 }
 
 // fault returns why the member at a position must leave the chain, or "" if it may stay.
@@ -466,7 +466,7 @@ func (cs *cascade) fault(at int) string {
 		hop.heardAt = cs.now
 		hop.silentTicks = 0
 	}
-	silent := cs.now-hop.heardAt > cs.patience() && hop.silentTicks >= minTicks
+	silent := cs.now-hop.heardAt > cs.chainTimeout() && hop.silentTicks >= minTicks
 
 	switch {
 	case peer.gone || silent:

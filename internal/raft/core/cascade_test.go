@@ -246,7 +246,7 @@ func testChainFault(t *testing.T, group *sim, position int, inject chainFault) {
 	group.settle()
 }
 
-// TestCommitDoesNotWaitForSecondHop cuts the followers off from each other, for good.
+// TestCommitDoesNotWaitForSecondHop cuts the followers off from each other permanently.
 func TestCommitDoesNotWaitForSecondHop(t *testing.T) {
 	group := newWiredSim(t, 1, 3, gigabit)
 	client := group.startCopy()

@@ -80,8 +80,8 @@ func decodeDeposition(encoded uint64) (delay time.Duration, count int) {
 
 // echo is the context of a MsgHeartbeatResp. More values travel in fields of the message that
 // neither Raft nor release 1.0 uses: Index is the length of the promise, and LogTerm the delay for
-// which the sender was deposed (see encodeDeposition). Both are in nanoseconds. Vote is the sender's
-// receivedIndex, which release 1.1 ignores too.
+// which the sender was deposed (see encodeDeposition). Both are in nanoseconds. Vote is the
+// sender's receivedIndex, which release 1.1 ignores too.
 type echo struct {
 	beatSentAt int64 // the heartbeat's clock value, or 0 if the sender made no promise
 	peerReport

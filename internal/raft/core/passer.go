@@ -35,8 +35,8 @@ type passer struct {
 
 // loan describes the entries that the transport may still be reading because they were passed on.
 type loan struct {
-	// join is that of the orders. Nothing but this member sends their receiver these entries, so its
-	// acknowledgment shows that they have been read.
+	// join is that of the orders. Nothing but this member sends their receiver these entries, so
+	// its acknowledgment shows that they have been read.
 	join uint64
 	// passedIndex is the last entry that was passed on, at passedAt, and ackedIndex the last that
 	// the receiver has acknowledged.
@@ -50,9 +50,9 @@ const (
 	mayBeEarly = 1
 	// maxWaiting bounds the waiting messages. Each message in flight may have an order.
 	maxWaiting = 4 * maxInflightMessages
-	// waitPatiences is for how many times the leader's patience messages wait for a log that does
-	// not grow. By then the leader has sent the entries again.
-	waitPatiences = 3
+	// waitTimeouts is for how many of the chain's timeouts messages wait for a log that does not
+	// grow. By then the leader has sent the entries again.
+	waitTimeouts = 3
 )
 
 // appended records the entries of an AppendWork that is handed out. There must be some.
@@ -94,7 +94,7 @@ func (p *passer) reusableUpTo() uint64 {
 
 // onTick frees the memory that a cascade has left behind.
 func (p *passer) onTick() {
-	timeout := waitPatiences * p.patience()
+	timeout := waitTimeouts * p.chainTimeout()
 	if p.now-p.lent.passedAt > timeout {
 		p.endLoan()
 	}
@@ -162,8 +162,8 @@ func payloadBytes(entries []raftpb.Entry) (bytes uint64) {
 // earlier ones. They are in no AppendWork yet.
 func (c *Core) WaitingBytes() uint64 { return c.passer.waitingBytes }
 
-// passOn carries out a MsgPassOn. An order that cannot be carried out is dropped, as a network would
-// drop the entries.
+// passOn carries out a MsgPassOn. An order that cannot be carried out is dropped, as a network
+// would drop the entries.
 func (p *passer) passOn(msg *raftpb.Message) {
 	details, ok := decodeOrder(msg.Context)
 	if !ok || !p.follows(msg.From, msg.Term) || p.install.incoming() || !p.cfg.validSender(details.to) {

@@ -34,7 +34,7 @@ func (w *speedWatch) update(entries *stream, member *peer) {
 
 	bytes := entries.trim(member.received)
 	w.receivedBytes += bytes
-	if w.beatAt-w.sample.startedAt >= entries.patience() {
+	if w.beatAt-w.sample.startedAt >= entries.chainTimeout() {
 		w.bestRate = max(w.bestRate, w.sample.rate(w.beatAt, w.receivedBytes))
 		w.sample = newMeter(w.beatAt, w.receivedBytes)
 	}

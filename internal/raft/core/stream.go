@@ -108,7 +108,7 @@ func (s *stream) onTick() {
 // isLate reports whether a follower has taken too long for its goal. Unless it is silent, the time
 // is that of the last heartbeat that it has answered, so that distance alone does not make it late.
 func (s *stream) isLate(peer *peer) bool {
-	took := max(peer.echoedBeatAt, s.now-s.patience()) - peer.pursuit.setAt
+	took := max(peer.echoedBeatAt, s.now-s.chainTimeout()) - peer.pursuit.setAt
 	bytesSince := s.appliedBytes - peer.pursuit.setBytes
 	return took > keepUpTime && bytesSince > lateMessages*s.cfg.MessageBytes
 }
