@@ -7,6 +7,11 @@
 // Queue measures computing: a generator keeps the servers' queues full, which the Linux client in a
 // guest is too slow to do. The profile "nvme" has hardly any delays. It shows what features such as
 // Kerberos cost that client. The profile "hard-disk" has seeks, and shows what a fast part gains.
+// The profile "gigabit" is three small machines with SSDs on one switch, whose links are the limit.
+//
+// On real machines, each server has its own link and its own CPUs. Options.LinkMegabits and
+// Options.CPUPercent give it a share of the test machine's, so that three nodes do not merely
+// compete with each other.
 //
 // The servers take turns. Each turn has a fresh lab, with a client in a user-mode Linux guest and
 // one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
@@ -43,6 +48,7 @@ type profile struct {
 	name               string
 	disk               slow.Speed
 	between, toClient  time.Duration // round-trip times
+	linkMegabits       int           // in each direction; 0 means no limit
 	servers, workloads []string      // the defaults
 }
 
@@ -70,7 +76,14 @@ var (
 		servers:   []string{"holdfast", "holdfast-fast", "holdfast-ssd", "knfsd"},
 		workloads: []string{"untar", "maildir", "pgbench", "vm-image", "checkpoint", "list-cold"},
 	}
-	profiles = []profile{stretched, nvme, hardDisk}
+	gigabit = profile{
+		name:         "gigabit",
+		disk:         slow.Speed{Flush: 500 * time.Microsecond, BytesPerSecond: 500e6}, // on SATA
+		linkMegabits: 1000,
+		servers:      []string{"holdfast", "knfsd", "ganesha"},
+		workloads:    []string{"untar", "maildir", "sync-16", "large-write"},
+	}
+	profiles = []profile{stretched, nvme, hardDisk, gigabit}
 )
 
 func (p profile) String() string  { return p.name }
@@ -117,17 +130,45 @@ type Options struct {
 	// Rounds is the number of turns of each server. Every other round has the opposite order.
 	// Zero means 3, or 5 for Queue.
 	Rounds int
+	// LinkMegabits is the rate of each machine's link in Mbit/s, in place of the profile's.
+	LinkMegabits int
+	// CPUPercent, if not 0, limits each server and each node to that percentage of one CPU.
+	CPUPercent int
+	// AtLeast, if not 0, makes it an error if a rate of Holdfast is below that fraction of the rate
+	// of Against.
+	AtLeast float64
 	// Log receives progress messages.
 	Log io.Writer
 }
 
 const defaultRounds = 3
 
-func (o Options) checkLength() error {
-	if o.Rounds < 0 || o.Duration < 0 {
+// check rejects figures that make no sense.
+func (o Options) check() error {
+	const leastCPUPercent = 10 // the kernel's smallest quota is 1 ms
+	switch {
+	case o.Rounds < 0 || o.Duration < 0:
 		return errors.New("the number of rounds and the duration must be positive")
+	case o.LinkMegabits < 0:
+		return errors.New("the rate of the links must be positive")
+	case o.CPUPercent != 0 && o.CPUPercent < leastCPUPercent:
+		return fmt.Errorf("the share of a CPU must be at least %d percent", leastCPUPercent)
+	case o.AtLeast != 0 && o.Against == "":
+		return errors.New("-at-least needs another build to compare with; add -against")
 	}
 	return nil
+}
+
+// limits describes the limits of the links and the CPUs as a sentence, or returns "" without any.
+func (o Options) limits() string {
+	var sentence string
+	if o.LinkMegabits > 0 {
+		sentence += fmt.Sprintf("Each link carries %d Mbit/s in each direction. ", o.LinkMegabits)
+	}
+	if o.CPUPercent > 0 {
+		sentence += fmt.Sprintf("Each server or node has %d%% of a CPU. ", o.CPUPercent)
+	}
+	return sentence
 }
 
 // Run runs the benchmark. On error, the reports contain the measurements taken so far.
@@ -135,7 +176,7 @@ func Run(ctx context.Context, options Options) (reports []*Report, err error) {
 	chosenProfiles, profileErr := choose("profile", profiles, options.Profiles)
 	_, serverErr := choose("server", servers, options.Servers)
 	_, workloadErr := choose("workload", workloads, options.Workloads)
-	if err := errors.Join(profileErr, serverErr, workloadErr, options.checkLength()); err != nil {
+	if err := errors.Join(profileErr, serverErr, workloadErr, options.check()); err != nil {
 		return nil, err
 	}
 	if reason := lab.Missing() + missing("ping", "mount.nfs", "mkfs.ext4"); reason != "" {
@@ -156,6 +197,7 @@ func Run(ctx context.Context, options Options) (reports []*Report, err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(inputs)) }()
 
+	var regressions []error
 	for _, profile := range chosenProfiles {
 		report, err := profile.run(ctx, options, inputs)
 		if report != nil {
@@ -164,8 +206,9 @@ func Run(ctx context.Context, options Options) (reports []*Report, err error) {
 		if err != nil {
 			return reports, err
 		}
+		regressions = append(regressions, report.checkAgainst(options.AtLeast))
 	}
-	return reports, nil
+	return reports, errors.Join(regressions...)
 }
 
 // run gives the servers their turns on this profile. If a turn fails, the report has the
@@ -183,6 +226,17 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 		return nil, err
 	}
 
+	options.LinkMegabits = cmp.Or(options.LinkMegabits, p.linkMegabits)
+	if options.LinkMegabits > 0 && (p.between > 0 || p.toClient > 0) {
+		return nil, fmt.Errorf("the profile %s has delays, which cannot be combined with a rate of the links", p)
+	}
+	for _, server := range chosenServers {
+		if server.inGuests && options.CPUPercent > 0 {
+			return nil, fmt.Errorf("%s runs in guests, which waste CPU time, so an equal share would be unfair; "+
+				"choose other servers", server)
+		}
+	}
+
 	skip := func(name string, programs []string) bool {
 		reason := missing(programs...)
 		if reason != "" {
@@ -197,7 +251,7 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 	chosenServers = withBuilds(chosenServers, options)
 	chosenServers = slices.DeleteFunc(chosenServers, func(s server) bool { return skip(s.name, s.needs) })
 
-	report := &Report{Profile: p.name, Workloads: names(chosenWorkloads)}
+	report := &Report{Profile: p.name, Limits: options.limits(), Workloads: names(chosenWorkloads)}
 	for _, server := range chosenServers {
 		report.Servers = append(report.Servers, newColumn(server))
 	}

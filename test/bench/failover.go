@@ -1,12 +1,14 @@
 package bench
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/internal/cluster"
@@ -37,25 +39,39 @@ func Failover(ctx context.Context, options Options, out io.Writer) error {
 		return errors.New(reason)
 	}
 
-	three, err := failoverColumn(ctx, options, lab.DataNodes(3))
-	if err != nil {
-		return err
-	}
-	two, err := failoverColumn(ctx, options, lab.TwoPlusWitness())
-	if err != nil {
-		return err
+	clusters := []struct {
+		name  string
+		roles []cluster.Role
+	}{{"three nodes", lab.DataNodes(3)}, {"two nodes and a witness", lab.TwoPlusWitness()}}
+	builds := withBuilds([]server{{binary: "holdfast"}}, options)
+
+	waits := new(table)
+	for _, kind := range clusters {
+		for _, build := range builds {
+			cells, err := failoverColumn(ctx, options, build.binary, kind.roles)
+			if err != nil {
+				return err
+			}
+			waits.add(kind.name+strings.Replace(build.name, "-", ", ", 1), func(row workload) string {
+				return cells[row.name]
+			})
+		}
 	}
 
-	table := "| wait in ms: median (longest) | three nodes | two nodes and a witness |\n| --- | --- | --- |\n"
-	for i, loss := range losses {
-		table += fmt.Sprintf("| %s | %s | %s |\n", loss.name, three[i], two[i])
+	var rows []workload
+	for _, loss := range losses {
+		rows = append(rows, workload{name: loss.name, unit: "ms"})
 	}
-	_, err = io.WriteString(out, table)
-	return err
+	w := bufio.NewWriter(out)
+	waits.print(w, "wait: median (longest)", rows)
+	return w.Flush()
 }
 
-// failoverColumn measures each kind of loss on a cluster whose nodes have the given roles.
-func failoverColumn(ctx context.Context, options Options, roles []cluster.Role) (cells []string, err error) {
+// failoverColumn measures each kind of loss on a cluster whose nodes have the given roles. It
+// returns the cells by the name of the loss.
+func failoverColumn(
+	ctx context.Context, options Options, binary string, roles []cluster.Role,
+) (cells map[string]string, err error) {
 	l, err := lab.New()
 	if err != nil {
 		return nil, err
@@ -67,7 +83,7 @@ func failoverColumn(ctx context.Context, options Options, roles []cluster.Role) 
 		return nil, err
 	}
 	servers, err := l.FormCluster(ctx, lab.ClusterOptions{
-		Binary: options.Holdfast,
+		Binary: binary,
 		Roles:  roles,
 		Tick:   lab.DefaultTick,
 	})
@@ -83,6 +99,7 @@ func failoverColumn(ctx context.Context, options Options, roles []cluster.Role) 
 		return nil, err
 	}
 
+	cells = map[string]string{}
 	for _, loss := range losses {
 		waits := make([]time.Duration, 5*max(cmp.Or(options.Rounds, defaultRounds), 1))
 		for i := range waits {
@@ -94,7 +111,7 @@ func failoverColumn(ctx context.Context, options Options, roles []cluster.Role) 
 
 		slices.Sort(waits)
 		median := waits[len(waits)/2]
-		cells = append(cells, fmt.Sprintf("%d (%d)", median.Milliseconds(), slices.Max(waits).Milliseconds()))
+		cells[loss.name] = fmt.Sprintf("%d (%d)", median.Milliseconds(), slices.Max(waits).Milliseconds())
 	}
 
 	if errs := load.Errors(); len(errs) > 0 {

@@ -49,6 +49,9 @@ func largeTransfers(operation queue.Operation, file string) queue.Load {
 	return queue.Load{Operation: operation, Name: file, Bytes: queue.LargeBytes, Depth: 16}
 }
 
+// mediumWrites is a stream from a client with a small wsize.
+var mediumWrites = queue.Load{Operation: queue.Write, Name: "written", Bytes: queue.MediumBytes, Depth: 64}
+
 func creates(dir string) queue.Load {
 	return queue.Load{Operation: queue.Create, Name: dir, Bytes: queue.SmallBytes, Depth: 64}
 }
@@ -69,6 +72,7 @@ var queueSeries = [][]queueRow{
 		{name: "write-64", unit: "writes", load: smallWrites(64), long: true, baseline: "write-1"},
 	},
 	{{name: "create-64", unit: "files", load: creates("created"), long: true}},
+	{{name: "medium-write-64", unit: "writes", load: mediumWrites, long: true}},
 	{{name: "large-write", unit: "MiB", load: largeTransfers(queue.Write, "written"), long: true}},
 	{
 		{name: "one-volume", unit: "reads", load: smallReads(16), volumes: 1},
@@ -79,10 +83,13 @@ var queueSeries = [][]queueRow{
 const floorName = "floor"
 
 var queueServers = []server{
-	{name: "holdfast", binary: "holdfast", peers: []string{floorName, "ganesha"}},
+	{name: "holdfast", machines: 3, binary: "holdfast", peers: []string{floorName, "ganesha"}},
+	{name: "holdfast-5", machines: 5, binary: "holdfast", peers: []string{floorName, "ganesha"}},
 	{name: floorName},
 	{name: "ganesha", needs: []string{"ganesha.nfsd", "rpcbind"}},
 }
+
+var defaultQueueServers = []string{"holdfast", floorName, "ganesha"}
 
 // suits reports whether a server can run the row.
 func (r queueRow) suits(s server) bool {
@@ -98,12 +105,13 @@ func QueueNames() (serverNames, workloadNames []string) {
 }
 
 // Queue prints what each request costs the servers while a fixed number of requests is in flight:
-// CPU time, and for Holdfast also allocations and the time of each stage. After an error, it goes
-// on with the next series of workloads, and prints what it has measured.
+// CPU time, and for Holdfast also allocations and the time of each stage. The rates mean most with
+// Options.LinkMegabits or Options.CPUPercent. After an error, it goes on with the next series of
+// workloads, and prints what it has measured.
 func Queue(ctx context.Context, options Options, out io.Writer) error {
-	allServers, allWorkloads := QueueNames()
+	_, allWorkloads := QueueNames()
 	if options.Servers == nil {
-		options.Servers = allServers
+		options.Servers = defaultQueueServers
 	}
 	if options.Workloads == nil {
 		options.Workloads = allWorkloads
@@ -112,12 +120,12 @@ func Queue(ctx context.Context, options Options, out io.Writer) error {
 
 	chosen, serverErr := choose("server", queueServers, options.Servers)
 	rows, workloadErr := choose("workload", slices.Concat(queueSeries...), options.Workloads)
-	if err := errors.Join(serverErr, workloadErr, options.checkLength()); err != nil {
+	if err := errors.Join(serverErr, workloadErr, options.check()); err != nil {
 		return err
 	}
 
 	chosen = withBuilds(chosen, options)
-	report := &queueReport{rows: rows}
+	report := &queueReport{Report: Report{Limits: options.limits()}, rows: rows}
 	for _, server := range chosen {
 		if reason := cmp.Or(lab.Missing(), missing(server.needs...)); reason != "" {
 			return errors.New(reason)
@@ -137,7 +145,7 @@ func Queue(ctx context.Context, options Options, out io.Writer) error {
 			break
 		}
 	}
-	return errors.Join(append(errs, report.print(out))...)
+	return errors.Join(append(errs, report.print(out), report.checkAgainst(options.AtLeast))...)
 }
 
 // queueTurn is a row on a server that is ready for it.
@@ -183,6 +191,13 @@ func runSeries(
 				return fmt.Errorf("prepare %s on %s: %w", row, server, err)
 			}
 			turns = append(turns, queueTurn{row: row, target: targets[id]})
+		}
+	}
+
+	// The limits come last, so that they do not prolong the preparations.
+	for _, target := range targets {
+		if err := target.limit(options); err != nil {
+			return err
 		}
 	}
 	return takeTurns(ctx, options, turns, report)

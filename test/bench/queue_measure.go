@@ -20,6 +20,7 @@ import (
 // queueCounts is the part of a Measurement that only Queue takes.
 type queueCounts struct {
 	generatorSeconds float64
+	bytesSent        float64         // by the server or leader, with all headers
 	allocations      float64         // of the leader
 	samples          [2]stageSamples // of the leader and a follower
 }
@@ -41,6 +42,7 @@ func (m *Measurement) addRun(run Measurement) {
 	}
 
 	m.queue.generatorSeconds += run.queue.generatorSeconds
+	m.queue.bytesSent += run.queue.bytesSent
 	m.queue.allocations += run.queue.allocations
 	for node, samples := range run.queue.samples {
 		for stage, count := range samples {
@@ -73,7 +75,7 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 
 	// Holdfast puts large writes into new files. The other servers overwrite their pages, but need
 	// new ones too after the host has reclaimed those.
-	if row.load.Operation == queue.Write && row.load.Bytes == queue.LargeBytes {
+	if row.load.Operation == queue.Write && row.load.Bytes > queue.SmallBytes {
 		if err := touchMemory(1 << 30); err != nil {
 			return m, err
 		}
@@ -82,7 +84,7 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 	if t.cluster != nil {
 		m, err = t.generateWithProfiles(ctx, generator, duration)
 	} else {
-		m, err = generate(generator, duration, t.process.Pid())
+		m, err = generate(generator, duration, t.process)
 	}
 	if err != nil {
 		return m, err
@@ -101,9 +103,14 @@ func touchMemory(bytes int) error {
 	return unix.Munmap(memory)
 }
 
-// generate runs a generator, and measures the CPU time of the given processes.
-func generate(generator *queue.Generator, duration time.Duration, pids ...int) (Measurement, error) {
-	pids = append([]int{os.Getpid()}, pids...)
+// generate runs a generator, and measures the CPU time of the servers, and what the first one sends.
+func generate(generator *queue.Generator, duration time.Duration, servers ...*lab.Process) (Measurement, error) {
+	pids := []int{os.Getpid()}
+	for _, server := range servers {
+		pids = append(pids, server.Pid())
+	}
+
+	sentBefore, sentBeforeErr := servers[0].BytesSent()
 	hostBefore, hostBeforeErr := readCPU(nil /* machines */)
 	before, beforeErr := readCPUClocks(pids)
 
@@ -115,7 +122,9 @@ func generate(generator *queue.Generator, duration time.Duration, pids ...int) (
 
 	used, afterErr := readCPUClocks(pids)
 	hostAfter, hostAfterErr := readCPU(nil /* machines */)
-	if err := errors.Join(runErr, hostBeforeErr, beforeErr, afterErr, hostAfterErr); err != nil {
+	sent, sentErr := servers[0].BytesSent()
+	err := errors.Join(runErr, sentBeforeErr, hostBeforeErr, beforeErr, afterErr, hostAfterErr, sentErr)
+	if err != nil {
 		return Measurement{}, err
 	}
 	for i := range used {
@@ -127,7 +136,7 @@ func generate(generator *queue.Generator, duration time.Duration, pids ...int) (
 		Seconds:    took.Seconds(),
 		PauseMS:    pause.Seconds() * 1e3,
 		CPUSeconds: used[1:],
-		queue:      queueCounts{generatorSeconds: used[0]},
+		queue:      queueCounts{generatorSeconds: used[0], bytesSent: float64(sent - sentBefore)},
 	}
 	m.CPUBusy, m.CPUForeign = hostAfter.sharesSince(hostBefore)
 	return m, nil
@@ -157,7 +166,7 @@ func (t *target) generateWithProfiles(
 			return err
 		})
 	}
-	m, runErr := generate(generator, duration, leader.Process.Pid(), follower.Process.Pid())
+	m, runErr := generate(generator, duration, leader.Process, follower.Process)
 	after, afterErr := countAllocations(ctx, leader)
 	profileErr := profiling.Wait()
 

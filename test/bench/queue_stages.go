@@ -13,9 +13,6 @@ import (
 	"holdfast/test/lab"
 )
 
-// queueFollowers is the number of followers of each volume in Queue.
-const queueFollowers = 2
-
 // stage is a part of Holdfast's work on requests.
 type stage struct {
 	name string

@@ -36,16 +36,19 @@ func (r *queueReport) print(out io.Writer) error {
 	}
 	allocations := func(m Measurement) float64 { return m.queue.allocations / m.Ops }
 	generator := func(m Measurement) float64 { return m.queue.generatorSeconds * 1e6 / m.Ops }
+	kibibytesSent := func(m Measurement) float64 { return m.queue.bytesSent / 1024 / m.Ops }
 
 	w := bufio.NewWriter(out)
-	fmt.Fprintln(w, legend)
+	fmt.Fprintln(w, r.Limits+legend)
 	r.figures(micros(leaderNode)).print(w, "CPU time of the server or leader for each, µs", rows)
 	r.ratios(micros(leaderNode)).print(w, "ratio of that CPU time", rows)
 	r.baselines().print(w, "ratio to another row's CPU time", rows)
 	r.figures(micros(followerNode)).print(w, "CPU time of a follower for each, µs", replicated)
 	r.figures(generator).print(w, "CPU time of the generator for each, µs", rows)
 	r.figures(allocations).print(w, "allocations of the leader for each", rows)
+	r.figures(kibibytesSent).print(w, "sent by the server or leader for each, KiB", replicated)
 	r.figures(Measurement.rate).print(w, "per second", rows)
+	r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
 
 	for _, column := range r.Servers {
 		r.stages(column, leaderNode).print(w, "stages of "+column.Name+"'s leader, µs", rows)
@@ -93,7 +96,7 @@ func (r *queueReport) stages(column *Column, node int) *table {
 			return ratio(column.slowestStage(w.name, node), floor.figure(w.name, micros(leaderNode)).median)
 		})
 	}
-	if before := r.find(column.Name + "-before"); before != nil {
+	if before := r.find(column.Name + beforeSuffix); before != nil {
 		t.add("slowest serial to that of "+before.Name, func(w workload) string {
 			return ratio(column.slowestStage(w.name, node), before.slowestStage(w.name, node))
 		})
@@ -129,7 +132,7 @@ func (c *Column) stageMicros(workload string, node int, stage stage) float64 {
 
 	share := pooled[stage.name] / total
 	if stage.perPeer && node == leaderNode {
-		share /= queueFollowers
+		share /= float64(c.machines - 1)
 	}
 	return share * c.figure(workload, micros(node)).median
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"time"
 
 	"holdfast/test/bench/queue"
@@ -19,6 +20,7 @@ type target struct {
 	address string
 	cluster *lab.Cluster // of Holdfast
 	process *lab.Process // of any other server
+	export  string       // the directory that Ganesha exports
 
 	prepared map[string]bool // by queue.Load.Name
 	runs     int
@@ -39,7 +41,12 @@ func startTarget(ctx context.Context, server server) (*target, error) {
 	switch {
 	case server.binary != "":
 		t.address = volumeAddr + ":2049"
-		t.cluster, err = t.lab.StartCluster(ctx, 1+queueFollowers, server.binary)
+		t.cluster, err = t.lab.FormCluster(ctx, lab.ClusterOptions{
+			Binary: server.binary,
+			Roles:  lab.DataNodes(server.machines),
+			Copies: server.machines,
+			Tick:   lab.DefaultTick,
+		})
 	case server.name == floorName:
 		err = t.startFloor(ctx)
 	default:
@@ -58,6 +65,20 @@ func (t *target) startGanesha(ctx context.Context) error {
 	}
 	t.address = ganesha.Export().Addr + ":2049"
 	t.process = ganesha.Process
+	t.export = ganesha.Dir
+	return nil
+}
+
+// limit applies the limits of the links and the CPUs.
+func (t *target) limit(options Options) error {
+	if options.LinkMegabits > 0 {
+		if err := t.lab.Net.LimitLinks(options.LinkMegabits); err != nil {
+			return err
+		}
+	}
+	if options.CPUPercent > 0 {
+		return t.lab.ShareCPU(options.CPUPercent)
+	}
 	return nil
 }
 
@@ -120,6 +141,12 @@ func (t *target) prepare(ctx context.Context, row queueRow) error {
 		return nil
 	}
 
+	if t.export != "" && row.load.Operation == queue.Create {
+		if out, err := exec.CommandContext(ctx, "sh", "-c", syncDirectory+t.export).CombinedOutput(); err != nil {
+			return fmt.Errorf("make Ganesha's creates durable, which needs ext4: %w: %s", err, out)
+		}
+	}
+
 	if err := t.prepareLoad(ctx, row.load); err != nil {
 		return err
 	}
@@ -169,7 +196,7 @@ func (t *target) writeVolume(ctx context.Context, number int) error {
 	node := t.cluster.Nodes[0]
 	addr := fmt.Sprint("10.94.0.", 100+number)
 	if number > 0 {
-		if _, err := node.Holdfast(ctx, createVolume(fmt.Sprint("v", number), addr, 1+queueFollowers)...); err != nil {
+		if _, err := node.Holdfast(ctx, createVolume(fmt.Sprint("v", number), addr, t.server.machines)...); err != nil {
 			return err
 		}
 	}

@@ -53,7 +53,7 @@ func TestStageOf(t *testing.T) {
 
 func TestPrintQueue(t *testing.T) {
 	holdfast := newColumn(queueServers[0])
-	floor := newColumn(queueServers[1])
+	floor := newColumn(queueServers[2])
 	counts := queueCounts{allocations: 30e6}
 	counts.samples[leaderNode] = stageSamples{"apply": 25, "each sender": 40, "background": 35}
 	for _, seconds := range []float64{160, 200, 240} {

@@ -21,7 +21,8 @@ type server struct {
 	fua      bool     // of the disks, which only guests can use
 	ssd      ssdUse
 	start    starter
-	// skips, if set, selects the workloads in which the server does not differ from another.
+	// skips, if set, selects the workloads in which the server does not differ from another, or is
+	// no fair measure.
 	skips func(workload) bool
 	// peers are the servers with which this one is compared.
 	peers []string
@@ -119,15 +120,20 @@ var servers = []server{
 		machines: 1,
 		needs:    []string{"ganesha.nfsd", "rpcbind"},
 		start:    withoutDirectoryDelegations(startGanesha),
+		// Nothing makes it flush a change of attributes before it replies, as the others do.
+		skips: func(w workload) bool { return w.setsAttributes },
 	},
 }
+
+// beforeSuffix ends the name of a server that runs Options.Against.
+const beforeSuffix = "-before"
 
 // withBuilds gives the Holdfast servers their binary, and adds a copy of each for Options.Against.
 func withBuilds(chosen []server, options Options) (all []server) {
 	for _, server := range chosen {
 		if server.binary != "" && options.Against != "" {
 			before := server
-			before.name = server.name + "-before"
+			before.name = server.name + beforeSuffix
 			before.binary = options.Against
 			before.peers = nil
 			server.peers = append([]string{before.name}, server.peers...)
@@ -161,10 +167,14 @@ func withoutDirectoryDelegations(start starter) starter {
 	}
 }
 
+// syncDirectory makes creating, renaming and removing durable in a directory and its later
+// subdirectories, before the system call returns. Ganesha itself would not flush these changes.
+const syncDirectory = "chattr +D "
+
 func startGanesha(ctx context.Context, t *turn) (string, error) {
 	m := t.machines[0]
 	config := fmt.Sprintf(lab.GaneshaConfig, "/mnt/recovery", "/mnt/data")
-	_, err := m.Shell(ctx, format(m.Device)+"cat >/run/ganesha.conf <<END\n"+config+`END
+	_, err := m.Shell(ctx, format(m.Device)+syncDirectory+"/mnt/data\ncat >/run/ganesha.conf <<END\n"+config+`END
 mkdir /mnt/recovery; rpcbind
 ganesha.nfsd -f /run/ganesha.conf -L /run/log -p /run/pid >>/run/log 2>&1
 until ss -Hltn sport 2049 | grep -q .; do sleep .1; done`)

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -14,6 +15,7 @@ import (
 // Report is the outcome of one profile.
 type Report struct {
 	Profile   string    `json:"profile"`
+	Limits    string    `json:"limits,omitempty"` // of the links and the CPUs, in words
 	Kernel    string    `json:"guest_kernel"`
 	Workloads []string  `json:"workloads"`
 	Servers   []*Column `json:"servers"`
@@ -29,7 +31,8 @@ type Column struct {
 	// Failovers distort the rates, and the counts of the machine that served at first.
 	Failovers int `json:"failovers,omitempty"`
 
-	peers []string
+	peers    []string
+	machines int
 }
 
 // Delays are measured on a server's first machine. The disk figures are those of its file system,
@@ -126,7 +129,7 @@ func (m Measurement) details() string {
 }
 
 func newColumn(s server) *Column {
-	return &Column{Name: s.name, Rounds: map[string][]Measurement{}, peers: s.peers}
+	return &Column{Name: s.name, Rounds: map[string][]Measurement{}, peers: s.peers, machines: s.machines}
 }
 
 func (r *Report) find(name string) *Column {
@@ -252,6 +255,24 @@ func (r *Report) ratios(quantity func(Measurement) float64) *table {
 	return ratios
 }
 
+// checkAgainst returns an error for each workload in which a server's median rate is below the given
+// fraction of that of its other build.
+func (r *Report) checkAgainst(least float64) error {
+	var errs []error
+	for _, column := range r.Servers {
+		before := r.find(column.Name + beforeSuffix)
+		for _, workload := range slices.Sorted(maps.Keys(column.Rounds)) {
+			ours := column.figure(workload, Measurement.rate).median
+			theirs := before.figure(workload, Measurement.rate).median
+			if ours < least*theirs {
+				errs = append(errs, fmt.Errorf("%s of %s has %s of the other build's rate, and needs %.2f",
+					workload, column.Name, ratio(ours, theirs), least))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
 func (r *Report) rows() []workload {
 	omitted := func(w workload) bool { return !slices.Contains(r.Workloads, w.name) }
 	return slices.DeleteFunc(slices.Clone(workloads), omitted)
@@ -261,7 +282,7 @@ func (r *Report) rows() []workload {
 func (r *Report) Print(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	rows := r.rows()
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. %s\n", r.Profile, r.Kernel, legend)
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. %s%s\n", r.Profile, r.Kernel, r.Limits, legend)
 
 	r.figures(Measurement.rate).print(w, "per second", rows)
 	r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)

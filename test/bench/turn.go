@@ -164,6 +164,11 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if err := t.lab.Delay(t.machines, t.profile.between, t.client, t.profile.toClient); err != nil {
 		return Delays{}, err
 	}
+	if t.LinkMegabits > 0 {
+		if err := t.lab.Net.LimitLinks(t.LinkMegabits); err != nil {
+			return Delays{}, err
+		}
+	}
 	if err := t.addSSDs(ctx); err != nil {
 		return Delays{}, err
 	}
@@ -348,6 +353,12 @@ func (t *turn) measure(ctx context.Context, workload workload) (measured Measure
 
 // count runs work, and measures its time and its use of the CPUs, the disks and the server.
 func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measurement, error) {
+	if t.CPUPercent > 0 {
+		if err := t.lab.ShareCPU(t.CPUPercent); err != nil {
+			return Measurement{}, err
+		}
+	}
+
 	sentBefore, sentBeforeErr := t.requestsSent(ctx)
 	var disks []*slow.Disk
 	for _, machine := range t.machines {

@@ -27,6 +27,8 @@ type workload struct {
 	clients      int      // 0 means 1
 	reads        bool     // it writes little or nothing
 	onlyHoldfast bool
+	// setsAttributes means that it changes the modes or times of most files.
+	setsAttributes bool
 	job
 }
 
@@ -84,10 +86,10 @@ var (
 )
 
 var workloads = []workload{
-	{name: "untar", unit: "files", needs: []string{"tar"}, job: script{
+	{name: "untar", unit: "files", needs: []string{"tar"}, setsAttributes: true, job: script{
 		work: "repeat tar xf /tmp/small.tar --one-top-level=untar", check: "diff -r /tmp/small untar1",
 	}},
-	{name: "git-clone", unit: "files", needs: []string{"git"}, job: script{
+	{name: "git-clone", unit: "files", needs: []string{"git"}, setsAttributes: true, job: script{
 		setup: "git clone -q file:///tmp/small.git /tmp/warm", work: "repeat git clone -q file:///tmp/small.git clone",
 		check: "git -C clone1 fsck --strict; diff -r -x .git /tmp/small clone1",
 	}},

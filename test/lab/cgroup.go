@@ -133,16 +133,25 @@ func (g *Cgroup) Wrap(argv ...string) []string {
 }
 
 // LimitCPU limits the group to a percentage of one CPU. Zero lifts the limit.
-func (g *Cgroup) LimitCPU(percent int) error {
-	file, unlimited := "cpu.cfs_quota_us", "-1"
+func (g *Cgroup) LimitCPU(percent int) error { return g.limitCPU(percent, cpuPeriod) }
+
+// limitCPU is like LimitCPU, with a period in microseconds.
+func (g *Cgroup) limitCPU(percent, period int) error {
+	quota := strconv.Itoa(period * percent / 100)
 	if g.isVersion2() {
-		file, unlimited = "cpu.max", "max"
+		if percent == 0 {
+			quota = "max"
+		}
+		return setControl(g.cpu, "cpu.max", fmt.Sprint(quota, " ", period))
 	}
 
 	if percent == 0 {
-		return setControl(g.cpu, file, unlimited)
+		quota = "-1"
 	}
-	return setControl(g.cpu, file, cpuPeriod*percent/100)
+	if err := setControl(g.cpu, "cpu.cfs_period_us", period); err != nil {
+		return err
+	}
+	return setControl(g.cpu, "cpu.cfs_quota_us", quota)
 }
 
 // LimitMemory limits the group's memory, including its page cache, and keeps it from swapping.

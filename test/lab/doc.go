@@ -86,6 +86,8 @@ type Lab struct {
 	guests  int
 	started []*Guest
 	disks   []*Disk
+
+	cpuShares map[string]*Cgroup // by node; see ShareCPU
 }
 
 // New removes the leftovers of crashed runs and creates an empty lab.
@@ -131,6 +133,10 @@ func (l *Lab) Close() error {
 
 	for i := len(closers) - 1; i >= 0; i-- {
 		errs = append(errs, closers[i]())
+	}
+	// These groups are younger than their processes, but can only be removed after them.
+	for _, group := range l.cpuShares {
+		errs = append(errs, group.remove())
 	}
 	if l.Net != nil {
 		errs = append(errs, l.Net.close())

@@ -43,7 +43,9 @@ for i in $(seq 500); do [ -S /run/rpcbind.sock ] && break; sleep 0.01; done; exe
 type Ganesha struct {
 	// Process is the server process, which provides its log and CPU time.
 	Process *Process
-	addr    string
+	// Dir is the exported directory.
+	Dir  string
+	addr string
 }
 
 // StartGanesha starts Ganesha on its own node, with its data in the lab's directory.
@@ -67,7 +69,7 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 		return nil, err
 	}
 
-	ganesha := &Ganesha{addr: "10.94.0.40"}
+	ganesha := &Ganesha{Dir: data, addr: "10.94.0.40"}
 	netns, err := l.Net.AddNode("ganesha", ganesha.addr)
 	if err != nil {
 		return nil, err

@@ -235,6 +235,10 @@ func (m *Machine) Guest() *Guest { return m.guest }
 // Delay adds round-trip times to IPv4 traffic: one between any two of the servers, and one between
 // them and the client, which may have several addresses. It can be called once.
 func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, toClient time.Duration) error {
+	if between == 0 && toClient == 0 {
+		return nil
+	}
+
 	lines := map[time.Duration]string{} // the name of the delay line for each round-trip time
 	for _, roundTrip := range []time.Duration{between, toClient} {
 		if roundTrip == 0 || lines[roundTrip] != "" {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 
@@ -42,6 +43,10 @@ type Network struct {
 	prefix     string
 	hub        string   // namespace of the bridge, the taps and the harness's sockets
 	namespaces []string // all namespaces created, including the hub
+
+	mu sync.Mutex
+	// nodes and taps are the names of the bridge's ports that lead to namespaces and to guests.
+	nodes, taps []string
 }
 
 func newNetwork(spawn *spawner) (*Network, error) {
@@ -98,6 +103,10 @@ func (n *Network) addTap(name string) error {
 	if err := ip(n.hub, "link", "set", "dev", name, "master", bridge); err != nil {
 		return err
 	}
+
+	n.mu.Lock()
+	n.taps = append(n.taps, name)
+	n.mu.Unlock()
 	return ip(n.hub, "link", "set", "dev", name, "up")
 }
 
@@ -113,6 +122,10 @@ func (n *Network) AddNode(name, addr string) (netns string, err error) {
 	if err != nil {
 		return "", err
 	}
+
+	n.mu.Lock()
+	n.nodes = append(n.nodes, name)
+	n.mu.Unlock()
 
 	commands := []inNetns{
 		{n.hub, "link set dev " + name + " master " + bridge},
@@ -295,17 +308,26 @@ func removeStale() {
 
 // killInNamespace kills the processes in a network namespace, as far as it can.
 func killInNamespace(netns string) {
+	pids, _ := pidsInNamespace(netns)
+	for _, pid := range pids {
+		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
+	}
+}
+
+// pidsInNamespace returns the processes in a network namespace.
+func pidsInNamespace(netns string) (pids []int, err error) {
 	out, err := exec.Command("ip", "netns", "pids", netns).Output()
 	if err != nil {
-		return
+		return nil, fmt.Errorf("list the processes in %s: %w", netns, err)
 	}
 
 	for _, field := range strings.Fields(string(out)) {
 		var pid int
 		if _, err := fmt.Sscan(field, &pid); err == nil && pid > 1 {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
+			pids = append(pids, pid)
 		}
 	}
+	return pids, nil
 }
 
 // staleNames lists the directory entries whose names consist of the prefix, the PID of a dead

@@ -17,15 +17,16 @@ import (
 
 // The sizes of requests and files, in bytes.
 const (
-	SmallBytes = 4 << 10
-	LargeBytes = 1 << 20
-	FileBytes  = 256 << 20
+	SmallBytes  = 4 << 10
+	MediumBytes = 32 << 10
+	LargeBytes  = 1 << 20
+	FileBytes   = 256 << 20
 )
 
 // Operation is what a Load repeats.
 type Operation int
 
-// Small reads and writes have random offsets in a file of FileBytes. Large ones are sequential, and
+// Small reads and writes have random offsets in a file of FileBytes. Larger ones are sequential, and
 // start over at its end. Writes are stable.
 const (
 	Read   Operation = iota
@@ -39,7 +40,7 @@ type Load struct {
 	Operation Operation
 	// Name is the file of Read and Write, or the directory of Lookup and Create.
 	Name string
-	// Bytes is the size of each READ or WRITE: SmallBytes or LargeBytes.
+	// Bytes is the size of each READ or WRITE: SmallBytes, MediumBytes or LargeBytes.
 	Bytes int
 	// Depth is the number of requests in flight.
 	Depth int
@@ -217,7 +218,7 @@ func (g *Generator) continueCreate(slot int) error {
 
 func (g *Generator) nextOffset() int {
 	blocks := FileBytes / g.load.Bytes
-	if g.load.Bytes == LargeBytes {
+	if g.load.Bytes > SmallBytes {
 		return g.started % blocks * g.load.Bytes
 	}
 	return g.random.IntN(blocks) * g.load.Bytes

@@ -80,6 +80,12 @@ func run(ctx context.Context) error {
 		"duration of the workloads without a natural end (default: long enough to include a checkpoint)")
 	flag.IntVar(&options.Rounds, "rounds", 0,
 		"turns of each server; the tables show medians (default: 3, or 5 with -queue)")
+	flag.IntVar(&options.LinkMegabits, "link", 0,
+		"rate of each machine's link in `Mbit/s`, for a profile without delays or for -queue")
+	flag.IntVar(&options.CPUPercent, "cpu", 0,
+		"`percent` of one CPU that each server and each node gets, for a profile or for -queue")
+	flag.Float64Var(&options.AtLeast, "at-least", 0,
+		"fail if a rate of a profile or of -queue is below this `fraction` of the rate of -against")
 	output := flag.String("o", "text", "`format` of the output: text or json")
 	plot := flag.String("plot", "", "also draw the first profile's rates, or the costs of -size, into this SVG `file`")
 
