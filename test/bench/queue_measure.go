@@ -103,7 +103,8 @@ func touchMemory(bytes int) error {
 	return unix.Munmap(memory)
 }
 
-// generate runs a generator, and measures the CPU time of the servers, and what the first one sends.
+// generate runs a generator, and measures the CPU time of the servers, and what the first one
+// sends.
 func generate(generator *queue.Generator, duration time.Duration, servers ...*lab.Process) (Measurement, error) {
 	pids := []int{os.Getpid()}
 	for _, server := range servers {

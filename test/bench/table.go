@@ -255,8 +255,8 @@ func (r *Report) ratios(quantity func(Measurement) float64) *table {
 	return ratios
 }
 
-// checkAgainst returns an error for each workload in which a server's median rate is below the given
-// fraction of that of its other build.
+// checkAgainst returns an error for each workload in which a server's median rate is below the
+// given fraction of that of its other build.
 func (r *Report) checkAgainst(least float64) error {
 	var errs []error
 	for _, column := range r.Servers {

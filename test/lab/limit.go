@@ -101,7 +101,8 @@ func (g *Cgroup) share(netns string, percent int) error {
 	return nil
 }
 
-// BytesSent returns the bytes that the process's node has sent on its link so far, with all headers.
+// BytesSent returns the bytes that the process's node has sent on its link so far, with all
+// headers.
 func (p *Process) BytesSent() (uint64, error) {
 	process, err := procfs.NewProc(p.Pid())
 	if err != nil {

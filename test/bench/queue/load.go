@@ -26,8 +26,8 @@ const (
 // Operation is what a Load repeats.
 type Operation int
 
-// Small reads and writes have random offsets in a file of FileBytes. Larger ones are sequential, and
-// start over at its end. Writes are stable.
+// Small reads and writes have random offsets in a file of FileBytes. Larger ones are sequential,
+// and start over at its end. Writes are stable.
 const (
 	Read   Operation = iota
 	Write            // creates the file if it is missing
