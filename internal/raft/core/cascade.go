@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 // Raft knows nothing of this. It produces a MsgApp for each follower as always, and the leader
 // replaces it by a small order to the follower's upstream, which adds the entries from its own log
 // (see passer). Responses go straight to the leader. To Raft, a cascade is thus a network that may
-// delay, reorder or lose messages, and the rules in this file affect only speed.
+// delay, reorder or lose messages. Neither safety nor progress depends on the rules in this file.
 type cascade struct {
 	*member
 	stream *stream
@@ -39,6 +40,10 @@ type cascade struct {
 	streaming bool
 	// pauses holds the links that have failed.
 	pauses map[link]backoff
+	// stalled is the last link between followers that has held up the commits, and retry delays the
+	// next chain after that.
+	stalled link
+	retry   backoff
 	// orders holds the orders of the current call, which are sent after its entries.
 	orders []raftpb.Message
 	// notStuck holds, for each member that the current call has rewound, the last entry that it has
@@ -89,7 +94,7 @@ func (cs *cascade) startTerm() {
 
 // membersChanged ends the chain, which may contain a member that has left.
 func (cs *cascade) membersChanged() {
-	cs.chain = nil
+	cs.setChain(0 /* kept */, nil)
 	cs.pauses = nil
 }
 
@@ -118,10 +123,16 @@ func (cs *cascade) upstream(id uint64) uint64 {
 // heartbeats at each tick, however long the lease is.
 func (cs *cascade) isWatching() bool { return cs.isLeader() && len(cs.chain) > 0 }
 
-// keepsUp reports whether a member gets its entries through the cascade, and on time. Such a member
+// keepsUp reports whether a voter gets its entries through the cascade, and on time. Such a member
 // is always missing the last committed entries.
 func (cs *cascade) keepsUp(id uint64) bool {
-	return cs.upstream(id) != 0 && !cs.stream.isBehind(cs.peer(id))
+	return cs.inVoters(id) && cs.upstream(id) != 0 && !cs.stream.isBehind(cs.peer(id))
+}
+
+// carriesEntriesFor reports whether entries are still on their way to a member through the chain.
+func (cs *cascade) carriesEntriesFor(id uint64) bool {
+	at := cs.position(id)
+	return at > 0 && cs.inTransit(cs.chain[at])
 }
 
 // observe must see each MsgApp before peer.sentIndex is updated for it. Raft goes back after a
@@ -275,6 +286,9 @@ func (cs *cascade) tryForm() {
 		return
 	}
 	cs.streaming = true
+	if cs.now < cs.retry.until {
+		return
+	}
 
 	ids := cs.plan(cs.candidates())
 	if len(ids) < 2 {
@@ -293,14 +307,38 @@ func (cs *cascade) watchSpeed(directRate float64) {
 	cs.speed = speedWatch{directRate: directRate, beatAt: cs.now, sample: newMeter(cs.now, 0 /* total */)}
 }
 
-// lastNeeded returns the position of the member that completes a majority. Up to there, a member
-// that is slow delays the commits. With three copies, that is the head.
-func (cs *cascade) lastNeeded() int { return max(min(len(cs.voters[0])/2, len(cs.chain))-1, 0) }
+// lastNeeded returns the position of the member that completes a quorum, or else the last position.
+// Up to there, a member that is slow delays the commits. With three copies, that is the head.
+func (cs *cascade) lastNeeded() int {
+	ids := cs.memberIDs()
+	for at := range ids {
+		if cs.completeQuorum(ids[:at+1]) {
+			return at
+		}
+	}
+	return len(ids) - 1
+}
+
+// completeQuorum reports whether this leader and the given followers can commit an entry.
+func (cs *cascade) completeQuorum(followers []uint64) bool {
+	for _, voters := range cs.voters {
+		votes := 0
+		for _, id := range voters {
+			if id == cs.cfg.ID || slices.Contains(followers, id) {
+				votes++
+			}
+		}
+		if len(voters) > 0 && votes <= len(voters)/2 {
+			return false
+		}
+	}
+	return true
+}
 
 // plan returns the longest chain that can be formed of the candidates, with the earlier ones first.
 func (cs *cascade) plan(candidates []uint64) (best []uint64) {
 	for _, head := range candidates {
-		if !cs.mayUse(link{from: cs.cfg.ID, to: head}) {
+		if !cs.inVoters(head) || !cs.mayUse(link{from: cs.cfg.ID, to: head}) {
 			continue
 		}
 		if chain := cs.extend([]uint64{head}, candidates); len(chain) > len(best) {
@@ -311,13 +349,18 @@ func (cs *cascade) plan(candidates []uint64) (best []uint64) {
 }
 
 // extend appends as many of the candidates to a chain as it can. It finishes one zone before it
-// enters the next.
+// enters the next. Learners come only after a quorum, so that no commit waits for one.
 func (cs *cascade) extend(chain, candidates []uint64) []uint64 {
 	for {
 		tail := chain[len(chain)-1]
+		needsVoter := !cs.completeQuorum(chain)
+
 		var next uint64
 		for _, id := range candidates {
 			if slices.Contains(chain, id) || !cs.mayUse(link{from: tail, to: id}) {
+				continue
+			}
+			if needsVoter && !cs.inVoters(id) {
 				continue
 			}
 			if next == 0 || (cs.sameZone(tail, id) && !cs.sameZone(tail, next)) {
@@ -332,7 +375,8 @@ func (cs *cascade) extend(chain, candidates []uint64) []uint64 {
 	}
 }
 
-// candidates returns the followers that are fit for the chain, the fastest first.
+// candidates returns the followers that are fit for the chain, the fastest first. Either end of a
+// link that has held up the commits may be the cause, so those two come last.
 func (cs *cascade) candidates() (ids []uint64) {
 	cs.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		if id == cs.cfg.ID || progress.State != tracker.StateReplicate {
@@ -347,9 +391,13 @@ func (cs *cascade) candidates() (ids []uint64) {
 		}
 	})
 
-	slices.SortStableFunc(ids, func(a, b uint64) int {
-		return cmp.Compare(cs.peer(a).missingEntries, cs.peer(b).missingEntries)
-	})
+	rank := func(id uint64) uint64 {
+		if id == cs.stalled.from || id == cs.stalled.to {
+			return math.MaxUint64
+		}
+		return cs.peer(id).missingEntries
+	}
+	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(rank(a), rank(b)) })
 	return ids
 }
 
@@ -401,7 +449,7 @@ func (cs *cascade) watch() {
 	for at := range cs.chain {
 		if reason := cs.fault(at); reason != "" {
 			cs.pauseLink(cs.linkTo(at), reason)
-			cs.rebuild(at, cs.memberIDs()[at+1:], cs.speed.directRate)
+			cs.rebuild(at, cs.responsiveAfter(at), cs.speed.directRate)
 			return
 		}
 	}
@@ -412,6 +460,17 @@ func (cs *cascade) watch() {
 	case cs.ending && !slices.ContainsFunc(cs.chain, cs.inTransit):
 		cs.setChain(0 /* kept */, nil)
 	}
+}
+
+// responsiveAfter returns the members after a position that show no sign of having failed together
+// with the member there. In a new place, each of those would cost another timeout.
+func (cs *cascade) responsiveAfter(at int) (ids []uint64) {
+	for _, hop := range cs.chain[at+1:] {
+		if cs.now-hop.heardAt < cs.chainTimeout()/2 {
+			ids = append(ids, hop.id)
+		}
+	}
+	return ids
 }
 
 // bottleneck returns the position of the member, up to lastNeeded, for which the most entries are
@@ -430,7 +489,8 @@ func (cs *cascade) bottleneck() (worst int) {
 	return worst
 }
 
-// demote moves the member at a position, which has slowed the stream down, to the end of the chain.
+// demote deals with the member at a position, which has slowed the stream down. A head moves to the
+// end of the chain.
 func (cs *cascade) demote(at int) {
 	directRate := cs.speed.directRate
 	if at == 0 && cs.speed.hasHelped() {
@@ -441,17 +501,32 @@ func (cs *cascade) demote(at int) {
 		cs.pauseLink(cs.linkTo(at), "it slows the stream down")
 	}
 
-	ids := cs.memberIDs()
-	cs.rebuild(at, slices.Concat(ids[at+1:], ids[at:at+1]), directRate)
+	if at > 0 {
+		cs.suspend(at)
+		return
+	}
+	cs.rebuild(at, append(cs.responsiveAfter(at), cs.chain[at].id), directRate)
+}
+
+// suspend ends the chain for a while, because the link from one follower to the member at a
+// position has held up the commits. The leader cannot tell which other links between followers
+// work, and trying one after another would add up their timeouts.
+func (cs *cascade) suspend(at int) {
+	cs.stalled = cs.linkTo(at)
+	cs.retry = cs.retry.after(cs.now)
+	cs.rewind(cs.chain)
+	cs.setChain(0 /* kept */, nil)
 }
 
 // inTransit reports whether a member has yet to receive entries from its upstream.
 func (cs *cascade) inTransit(h hop) bool { return cs.peer(h.id).received < h.orderedIndex }
 
 // tolerance returns by how many nanoseconds a member may fall behind the one before it. A message
-// counts only when all of it has arrived, which takes long on a slow link.
+// counts only when all of it has arrived, which takes long on a slow link. That allowance is
+// bounded, because the stream may also be slow because of its clients.
 func (cs *cascade) tolerance() int64 {
-	return cs.chainTimeout() + timeFor(cs.cfg.MessageBytes, cs.speed.requiredRate())
+	transfer := timeFor(cs.cfg.MessageBytes, cs.speed.requiredRate())
+	return cs.chainTimeout() + min(transfer, cs.chainTimeout()*3/4)
 }
 
 // fault returns why the member at a position must leave the chain, or "" if it may stay.

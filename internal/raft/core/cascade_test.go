@@ -271,6 +271,177 @@ func TestCommitDoesNotWaitForSecondHop(t *testing.T) {
 	}
 }
 
+// TestFollowersCutOffFromEachOther has five copies, whose commits do need the second hop.
+func TestFollowersCutOffFromEachOther(t *testing.T) {
+	tests := []struct {
+		name      string
+		cutOff    int // members, from the head on
+		wantShare float64
+	}{
+		{"the head", 1, 0.4},
+		{"all", 4, 0.22},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			group := newWiredSim(t, 1, 5, gigabit)
+			client := group.startCopy()
+			group.run(time.Second)
+
+			followers := client.leader.chain()
+			for i, follower := range followers[:test.cutOff] {
+				for _, other := range followers[i+1:] {
+					group.cutLink(follower.id, other.id)
+				}
+			}
+
+			client.longestPause = 0
+			got := client.measure(30 * time.Second)
+			if client.longestPause > 400*time.Millisecond || got.share < test.wantShare {
+				t.Errorf("the stream gets %.2f of the link, and has paused for %v", got.share, client.longestPause)
+			}
+		})
+	}
+}
+
+// TestLossOfTwoMembers freezes neighbors in the chain, as when their zone loses power.
+func TestLossOfTwoMembers(t *testing.T) {
+	group := newWiredSim(t, 1, 5, gigabit)
+	client := group.startCopy()
+	group.run(time.Second)
+
+	for _, member := range client.leader.chain()[:2] {
+		member.pause(2 * time.Second)
+	}
+	client.longestPause = 0
+	group.run(2 * time.Second)
+	if client.longestPause > 400*time.Millisecond {
+		t.Errorf("the client got no answer for %v", client.longestPause)
+	}
+}
+
+// TestFaultInSlowStream checks that the wait for a stuck link does not grow as the clients' rate
+// falls.
+func TestFaultInSlowStream(t *testing.T) {
+	group := newWiredSim(t, 1, 5, gigabit)
+	for _, node := range group.nodes {
+		node.crawls = 30 * simMS
+	}
+	client := group.startWriter(simMessageBytes/8, 1 /* depth */)
+	group.run(3 * time.Second)
+
+	chain := client.leader.chain()
+	if len(chain) != 4 {
+		t.Fatalf("the chain has %d members", len(chain))
+	}
+	cutOneWay(chain[0], chain[1])
+	client.longestPause = 0
+	group.run(2 * time.Second)
+	if client.longestPause > 500*time.Millisecond {
+		t.Errorf("the client got no answer for %v", client.longestPause)
+	}
+}
+
+// addLearner adds a member that stays a learner.
+func (s *sim) addLearner() *simNode {
+	s.t.Helper()
+	learner := s.joiner()
+	leader := s.leader()
+
+	change := raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: learner.id}
+	err := leader.core.ProposeConfChange(leader.clock(), raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{change}})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	leader.flush()
+	s.run(3 * time.Second)
+	return learner
+}
+
+// TestCommitDoesNotWaitForLearner gives a learner the fastest disk, and then cuts it off from the
+// followers.
+func TestCommitDoesNotWaitForLearner(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	voters := group.leader().others()
+	learner := group.addLearner()
+	for _, voter := range voters {
+		voter.crawls = 20 * simMS
+	}
+
+	client := group.startCopy()
+	group.run(time.Second)
+	if got := client.measure(time.Second); got.share < 0.95 || got.sends > 1.05 {
+		t.Errorf("the stream gets %.2f of the link, and the leader sends it %.2f times", got.share, got.sends)
+	}
+
+	for _, voter := range voters {
+		group.cutLink(learner.id, voter.id)
+	}
+	client.longestPause = 0
+	if got := client.measure(5 * time.Second); got.share < 0.3 || client.longestPause > 100*time.Millisecond {
+		t.Errorf("the stream gets %.2f of the link, and has paused for %v", got.share, client.longestPause)
+	}
+}
+
+// TestWaitForEarlierEntriesEnds checks that a follower reports a gap in the end, so that Raft
+// repairs it whatever the leader makes of its chain.
+func TestWaitForEarlierEntriesEnds(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	leader := group.leader()
+	follower := leader.others()[0]
+	early := leader.core.lastIndex + 1
+
+	follower.core.Step(follower.clock(), raftpb.Message{
+		Type:       raftpb.MsgApp,
+		From:       leader.id,
+		To:         follower.id,
+		Term:       leader.core.Term(),
+		Index:      early,
+		LogTerm:    leader.core.Term(),
+		RejectHint: mayBeEarly,
+	})
+	isRejection := func(msg raftpb.Message) bool { return msg.Reject && msg.Index == early }
+	if slices.ContainsFunc(follower.core.Take().Messages, isRejection) {
+		t.Fatal("the follower has not waited")
+	}
+
+	// A rejection follows the pending appends, as part of their work.
+	follower.core.now += 2 * waitTimeouts * follower.core.chainTimeout()
+	follower.core.tickPasser()
+	out := follower.core.Take()
+	for _, work := range out.Appends {
+		follower.core.AppendDone(follower.core.now, &work)
+		out.Messages = append(out.Messages, follower.core.Take().Messages...)
+	}
+	if !slices.ContainsFunc(out.Messages, isRejection) {
+		t.Errorf("the follower has not reported the gap: %+v", out)
+	}
+}
+
+// TestTransferToEndOfChain moves the leadership to the member that gets the entries last.
+func TestTransferToEndOfChain(t *testing.T) {
+	group := newWiredSim(t, 1, 5, gigabit/10)
+	client := group.startCopy()
+	group.run(8 * time.Second)
+
+	leader := client.leader
+	successor := leader.chain()[3]
+	if _, err := leader.core.TransferLeader(leader.clock(), successor.id, ""); err != nil {
+		t.Fatal(err)
+	}
+	leader.flush()
+
+	var withoutLeader time.Duration
+	for range 5000 {
+		group.run(time.Millisecond)
+		if !group.hasLeader() {
+			withoutLeader += time.Millisecond
+		}
+	}
+	if group.leader() != successor || withoutLeader > 50*time.Millisecond {
+		t.Errorf("member %d leads, want %d; nobody has led for %v", group.leader().id, successor.id, withoutLeader)
+	}
+}
+
 func TestHeadIsChosenByMeasurement(t *testing.T) {
 	handicaps := map[string]func(*simNode){
 		"far away":  func(n *simNode) { n.s.wires.distance[n.id] = 20 * time.Millisecond },
@@ -317,6 +488,27 @@ func TestSlowFollowerDoesNotSlowClients(t *testing.T) {
 				t.Errorf("the stream gets %.2f of the link, of which %.2f is used", got.share, used)
 			}
 		})
+	}
+}
+
+// TestSlowFollowerDoesNotHoldStreamDown lets a stream dip to the rate of a follower that is far
+// behind, which then looks as if a little help would let it catch up.
+func TestSlowFollowerDoesNotHoldStreamDown(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	leader := group.leader()
+	slowLink(leader, leader.others()[0], gigabit/10)
+	slowLink(leader.others()[1], leader.others()[0], gigabit/10)
+	client := group.startCopy()
+	group.run(5 * time.Second)
+
+	fast := link{from: leader.id, to: leader.others()[1].id}
+	group.wires.linkRate[fast] = gigabit / 10
+	group.run(4 * time.Second)
+	delete(group.wires.linkRate, fast)
+
+	group.run(time.Duration(limitLength))
+	if got := client.measure(5 * time.Second); got.share < 0.85 {
+		t.Errorf("after the dip, the stream gets %.2f of the link", got.share)
 	}
 }
 

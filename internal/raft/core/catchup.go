@@ -15,11 +15,14 @@ type catchUp struct {
 	// check measures the stream since the last check, at which the commit index was checkedCommit.
 	check         meter
 	checkedCommit uint64
-	ticks         int
+	// busyTicks counts those of its ticks at which entries were waiting to be committed.
+	ticks, busyTicks int
 
-	// laggard is the follower for which the stream is limited to rate bytes per second, or 0.
+	// laggard is the follower for which the stream is limited to rate bytes per second until
+	// endsAt, or 0.
 	laggard uint64
 	rate    float64
+	endsAt  int64
 	// busyUntil is the time by which the entries admitted so far have used up the rate.
 	busyUntil int64
 	// retry delays the next limit after one that has not helped.
@@ -43,6 +46,9 @@ const (
 	// catchUpShare is the part of its rate that the stream keeps. Even in a cascade, the follower
 	// then needs only twice as long to catch up as it was behind.
 	catchUpShare = 2.0 / 3
+	// limitLength is how long a limit lasts. The stream's rate is then measured anew, since it may
+	// have been low for a passing reason.
+	limitLength = int64(4 * time.Second)
 )
 
 // startTerm forgets the measurements and the limit of an earlier term.
@@ -51,9 +57,19 @@ func (u *catchUp) startTerm() {
 	u.startCheck()
 }
 
-// admits reports whether the limit lets an entry be proposed after bytesAhead of other new entries.
-func (u *catchUp) admits(bytesAhead uint64) bool {
-	return u.laggard == 0 || u.freeAt()+timeFor(bytesAhead, u.rate) <= u.now
+// admits reports whether the limit lets an entry of the given size be proposed after bytesAhead of
+// other new entries.
+func (u *catchUp) admits(bytesAhead uint64, size int) bool {
+	if u.laggard == 0 {
+		return true
+	}
+
+	// Another client's small entry need not wait until the stream's last large ones are paid for.
+	due := u.freeAt() + timeFor(bytesAhead, u.rate)
+	if size <= SmallBytes {
+		due -= timeFor(2*u.cfg.MessageBytes, u.rate)
+	}
+	return due <= u.now
 }
 
 // proposed counts new entries against the limit.
@@ -72,8 +88,15 @@ func (u *catchUp) onTick() {
 	if laggard := u.peers[u.laggard]; !u.isActive(laggard) || !u.stream.isBehind(laggard) {
 		u.laggard = 0
 	}
+	if u.laggard != 0 && u.now >= u.endsAt {
+		u.laggard = 0
+		u.startCheck() // what was measured under the limit says nothing about the link
+	}
 
 	u.ticks++
+	if u.rawNode.BasicStatus().Commit < u.lastIndex {
+		u.busyTicks++
+	}
 	for _, peer := range u.peers {
 		received := max(peer.received, peer.acks.index)
 		if peer.received != 0 && peer.sentIndex > received && peer.sentIndex-received >= received-peer.acks.index {
@@ -98,6 +121,7 @@ func (u *catchUp) startCheck() {
 	u.check = newMeter(u.now, u.stream.appliedBytes)
 	u.checkedCommit = u.rawNode.BasicStatus().Commit
 	u.ticks = 0
+	u.busyTicks = 0
 	for _, peer := range u.peers {
 		peer.catchUp = catchUpSample{ackedIndex: peer.acks.index}
 	}
@@ -127,9 +151,15 @@ func (u *catchUp) decide() {
 		return
 	}
 
+	// A stream that pauses by itself does not fill the link.
+	if 4*u.busyTicks < 3*u.ticks {
+		return
+	}
+
 	for _, id := range u.members {
 		if id != u.cfg.ID && u.needsLimit(u.peer(id)) {
 			u.laggard = id
+			u.endsAt = u.now + limitLength
 			u.rate = catchUpShare * u.check.rate(u.now, u.stream.appliedBytes)
 			return
 		}

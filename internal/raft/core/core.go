@@ -218,7 +218,7 @@ func assemble(now int64, cfg Config) *Core {
 	}
 	core.memory = memory{member: shared, install: &core.install}
 	core.election = election{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
-	core.handover = handover{member: shared, install: &core.install, lease: &core.lease}
+	core.handover = handover{member: shared, install: &core.install, lease: &core.lease, cascade: &core.cascade}
 	core.insync = insync{member: shared, lease: &core.lease, handover: &core.handover, gates: make(map[uint64]gate)}
 	core.pair = pairTracker{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
 	core.buffer = buffering{member: shared, insync: &core.insync, pair: &core.pair}
@@ -371,7 +371,7 @@ func (c *Core) Tick(now int64) {
 	}
 	c.lease.adjustBound()
 	c.buffer.onTick()
-	c.passer.onTick()
+	c.tickPasser()
 	if handled := c.tickQuietly(); handled {
 		return
 	}
@@ -792,7 +792,7 @@ func (c *Core) admits(bytesAhead uint64, size int) bool {
 	if !c.Leads() || c.handover.active {
 		return false
 	}
-	return c.flowControl.admits(c.proposedBytes+bytesAhead, size) && c.catchUp.admits(bytesAhead)
+	return c.flowControl.admits(c.proposedBytes+bytesAhead, size) && c.catchUp.admits(bytesAhead, size)
 }
 
 // ProposeConfChange proposes a membership change.

@@ -17,6 +17,7 @@ type handover struct {
 	*member
 	install *install
 	lease   *lease
+	cascade *cascade
 
 	transfer
 	streak  resignation
@@ -195,7 +196,8 @@ func (h *handover) advance() (failed bool) {
 		return expired
 	}
 
-	drained := h.applied == h.lastIndex
+	// The end of a long chain may need more time for its entries than the successor gets.
+	drained := h.applied == h.lastIndex && !h.cascade.carriesEntriesFor(transfer.to)
 	switch {
 	case drained && h.hasAppliedConf(transfer.to):
 		transfer.deadline = h.now + h.pacing.electionTimeout()

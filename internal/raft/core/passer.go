@@ -51,7 +51,7 @@ const (
 	// maxWaiting bounds the waiting messages. Each message in flight may have an order.
 	maxWaiting = 4 * maxInflightMessages
 	// waitTimeouts is for how many of the chain's timeouts messages wait for a log that does not
-	// grow. By then the leader has sent the entries again.
+	// grow. By then the leader has normally noticed the loss by itself.
 	waitTimeouts = 3
 )
 
@@ -92,8 +92,19 @@ func (p *passer) reusableUpTo() uint64 {
 	return math.MaxUint64
 }
 
-// onTick frees the memory that a cascade has left behind.
-func (p *passer) onTick() {
+// tickPasser ends a wait for entries that do not come. Raft then rejects the first MsgApp that was
+// waiting, so its own repair of lost messages works whatever the leader makes of its chain.
+func (c *Core) tickPasser() {
+	abandoned := c.passer.onTick()
+	isAppend := func(msg raftpb.Message) bool { return msg.Type == raftpb.MsgApp }
+	if first := slices.IndexFunc(abandoned, isAppend); first >= 0 {
+		c.stepLate(abandoned[first])
+	}
+}
+
+// onTick frees the memory that a cascade has left behind. It returns the messages that have waited
+// for too long.
+func (p *passer) onTick() (abandoned []raftpb.Message) {
 	timeout := waitTimeouts * p.chainTimeout()
 	if p.now-p.lent.passedAt > timeout {
 		p.endLoan()
@@ -104,8 +115,10 @@ func (p *passer) onTick() {
 		p.progressIndex = p.lastIndex
 	}
 	if p.now-p.progressAt > timeout {
+		abandoned = p.waiting
 		p.dropWaiting()
 	}
+	return abandoned
 }
 
 // follows reports whether this replica follows the given leader in the given term.
@@ -158,9 +171,9 @@ func payloadBytes(entries []raftpb.Entry) (bytes uint64) {
 	return bytes
 }
 
-// WaitingBytes returns the size of the entries that Step has been given, and that are waiting for
-// earlier ones. They are in no AppendWork yet.
-func (c *Core) WaitingBytes() uint64 { return c.passer.waitingBytes }
+// Waiting returns the size of the entries that Step has been given, and that are waiting for those
+// which follow the entry at lastIndex. They are in no AppendWork yet.
+func (c *Core) Waiting() (bytes, lastIndex uint64) { return c.passer.waitingBytes, c.lastIndex }
 
 // passOn carries out a MsgPassOn. An order that cannot be carried out is dropped, as a network
 // would drop the entries.

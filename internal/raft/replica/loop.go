@@ -204,7 +204,8 @@ func (r *Replica) processAndUnlock() {
 func (r *Replica) processInbox() {
 	input := r.inbox.take(r.spareMessages)
 	// Entries that wait for earlier ones count as received by the iteration in which they stop.
-	receivedBytes := entryBytes(input.messages) + int(r.core.WaitingBytes())
+	waitedBytes, _ := r.core.Waiting()
+	receivedBytes := entryBytes(input.messages) + int(waitedBytes)
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
@@ -247,7 +248,10 @@ func (r *Replica) processInbox() {
 		r.propose(now)
 	}
 	r.dispatch(now)
-	receivedBytes -= int(r.core.WaitingBytes())
+
+	waitingBytes, gapIndex := r.core.Waiting()
+	receivedBytes -= int(waitingBytes)
+	r.unwritten.setWaiting(waitingBytes, gapIndex)
 	r.unwritten.advance(receivedBytes, len(input.appended), r.pendingAppends.Load())
 	if news {
 		r.news.Signal()
@@ -498,7 +502,7 @@ func (r *Replica) eventWorker() {
 
 // Receive accepts messages from the transport. It implements transport.Handler.
 func (r *Replica) Receive(msgs []raftpb.Message) {
-	if taken := r.unwritten.acquire(r.ctx, entryBytes(msgs)); !taken {
+	if taken := r.unwritten.acquire(r.ctx, entryBytes(msgs), previousIndex(msgs)); !taken {
 		hasData := func(msg raftpb.Message) bool { return dataBytes(msg.Entries) > 0 }
 		msgs = slices.DeleteFunc(slices.Clone(msgs), hasData)
 	}

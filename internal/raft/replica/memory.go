@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -30,6 +31,9 @@ type unwritten struct {
 	bytes  int
 	stuck  bool // a message has waited in vain, and nothing has been written since
 	closed bool
+	// waitingBytes of the bytes wait for the entries after gapIndex; see core.Core.Waiting.
+	waitingBytes int
+	gapIndex     uint64
 
 	// These are guarded by Replica.loopMu.
 	finishedAppends int64
@@ -50,12 +54,24 @@ func entryBytes(msgs []raftpb.Message) (bytes int) {
 	return bytes
 }
 
-// acquire takes memory for received entries, and reports whether it did within memoryTimeout.
-func (u *unwritten) acquire(ctx context.Context, bytes int) bool {
+// previousIndex returns the lowest index that precedes the entries of one of the messages.
+func previousIndex(msgs []raftpb.Message) uint64 {
+	lowest := uint64(math.MaxUint64)
+	for i := range msgs {
+		if len(msgs[i].Entries) > 0 {
+			lowest = min(lowest, msgs[i].Index)
+		}
+	}
+	return lowest
+}
+
+// acquire takes memory for received entries that follow the entry at previous, and reports whether
+// it did within memoryTimeout.
+func (u *unwritten) acquire(ctx context.Context, bytes int, previous uint64) bool {
 	if u.pool == nil || bytes == 0 {
 		return true
 	}
-	taken, mayWait := u.try(bytes)
+	taken, mayWait := u.try(bytes, previous)
 	if taken || !mayWait {
 		return taken
 	}
@@ -63,7 +79,7 @@ func (u *unwritten) acquire(ctx context.Context, bytes int) bool {
 	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
 	_ = u.released.Until(ctx, func() bool { // taken has the result
-		taken, _ = u.try(bytes)
+		taken, _ = u.try(bytes, previous)
 		return taken
 	})
 
@@ -73,14 +89,17 @@ func (u *unwritten) acquire(ctx context.Context, bytes int) bool {
 	return taken
 }
 
-func (u *unwritten) try(bytes int) (taken, mayWait bool) {
+func (u *unwritten) try(bytes int, previous uint64) (taken, mayWait bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
+	// Entries that wait for these ones cannot make room for them.
+	fillsGap := u.bytes == u.waitingBytes && previous <= u.gapIndex
 
 	switch {
 	case u.closed:
 		return false, false
-	case u.bytes == 0:
+	case u.bytes == 0 || fillsGap:
 		// Every group makes progress, even if the others are stuck with all of the memory.
 		u.pool.Overdraw(u.owner, bytes)
 	case !u.pool.TryAcquire(u.owner, bytes):
@@ -88,6 +107,15 @@ func (u *unwritten) try(bytes int) (taken, mayWait bool) {
 	}
 	u.bytes += bytes
 	return true, false
+}
+
+// setWaiting records the result of core.Core.Waiting.
+func (u *unwritten) setWaiting(bytes, gapIndex uint64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	u.waitingBytes = int(bytes)
+	u.gapIndex = gapIndex
 }
 
 // advance ends a loop iteration, which has given Raft the received bytes and seen finished appends

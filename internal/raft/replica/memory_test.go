@@ -16,7 +16,7 @@ func TestUnwritten(t *testing.T) {
 		expect := func(what string, follower *unwritten, want bool, wantWait time.Duration) {
 			t.Helper()
 			start := time.Now()
-			got := follower.acquire(t.Context(), 6)
+			got := follower.acquire(t.Context(), 6, 0 /* previous */)
 			if waited := time.Since(start); got != want || waited != wantWait {
 				t.Errorf("%s: got %t after %v, want %t after %v", what, got, waited, want, wantWait)
 			}
@@ -39,6 +39,26 @@ func TestUnwritten(t *testing.T) {
 		expect("a closed replica", slow, false, 0)
 		if used := pool.Used(); used != 0 {
 			t.Errorf("%d bytes are in use at the end, want 0", used)
+		}
+	})
+}
+
+// TestUnwrittenAdmitsAwaitedEntries lets entries that have arrived early use up the memory.
+func TestUnwrittenAdmitsAwaitedEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const gapIndex = 20
+		follower := &unwritten{pool: memory.NewPool(10), owner: memory.Owner{Group: 1}}
+		follower.acquire(t.Context(), 10, gapIndex+1)
+		follower.setWaiting(10, gapIndex)
+
+		if follower.acquire(t.Context(), 6, gapIndex+2) {
+			t.Error("more early entries have got memory")
+		}
+		if !follower.acquire(t.Context(), 6, gapIndex) {
+			t.Error("the entries for which the others wait have got no memory")
+		}
+		if follower.acquire(t.Context(), 6, gapIndex) {
+			t.Error("a second message has overdrawn the memory before the first was written")
 		}
 	})
 }
