@@ -3,7 +3,7 @@
 record=docs/reference/qualification.md
 
 # The parts, with the most likely to fail first. Those of test-long follow.
-qualification="simulator endurance standard power-cuts fuzz $parts"
+qualification="simulator endurance standard power-cuts fuzz speed $parts"
 
 run_qualification_part() {
 	case $1 in
@@ -12,8 +12,23 @@ run_qualification_part() {
 	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h ;;
 	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;
 	fuzz) ./dev fuzz ;;
+	speed) compare_speed ;;
 	*) ./dev test-long "$1" ;;
 	esac
+}
+
+# compare_speed fails if a workload is clearly slower than with the previous release. The two
+# builds take turns, so the machine's speed cancels out, but other programs should leave it alone.
+# Rates that the CPUs limit vary more than those that the disks or the links limit.
+compare_speed() {
+	local previous status=0
+	previous=$(sed -n 's/.*Release[0-9]* = "\(.*\)"/\1/p' test/compat/releases.go | tail -1)
+	local against=(-against "$previous" -servers holdfast)
+
+	./dev bench "${against[@]}" -at-least 0.9 -profiles stretched,gigabit -duration 20s || status=1
+	./dev bench "${against[@]}" -at-least 0.85 -queue -cpu 40 || status=1
+	./dev bench "${against[@]}" -failover -rounds 1 || status=1
+	return $status
 }
 
 # extent PART LOG prints how much a run has covered.
@@ -22,6 +37,7 @@ extent() {
 	endurance | power-cuts) sed -n 's/.*in all: //p' "$2" | paste -sd, | sed 's/,\([^ ]\)/, \1/g' ;;
 	simulator) sed -n 's/^\([0-9]* seeds\) in .*, \([0-9.]* simulated hours\), \([0-9]* calls\).*/\1, \2, \3/p' "$2" | tail -1 ;;
 	fuzz) echo "$(grep -c '^== ' "$2") targets for 20 s each" ;;
+	speed) echo "$(sed -n '/^| ratio of the rates /,/^$/p' "$2" | grep -c '^| [a-z0-9-]*, ') workloads" ;;
 	standard | long | race | aws) echo "$(grep -c '^ok ' "$2") packages" ;;
 	*) echo "$(grep -c '^--- PASS' "$2") tests" ;;
 	esac

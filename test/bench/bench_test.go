@@ -91,3 +91,22 @@ func TestPlot(t *testing.T) {
 		t.Error("plotting an empty report succeeded, want an error")
 	}
 }
+
+func TestCheckAgainst(t *testing.T) {
+	// The sample's build has half the rate of the other.
+	report := sampleReport(t)
+	for least, wantFailure := range map[float64]bool{0: false, 0.5: false, 0.51: true} {
+		err := report.checkAgainst(least)
+		if failed := err != nil; failed != wantFailure {
+			t.Errorf("at least %v: got %v, want a failure: %t", least, err, wantFailure)
+		}
+	}
+}
+
+func TestSenselessLimits(t *testing.T) {
+	for _, o := range []Options{{LinkMegabits: -1}, {CPUPercent: 5}, {AtLeast: 0.9}} {
+		if err := o.check(); err == nil {
+			t.Errorf("%+v was accepted", o)
+		}
+	}
+}

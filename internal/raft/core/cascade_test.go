@@ -278,7 +278,9 @@ func TestFollowersCutOffFromEachOther(t *testing.T) {
 		cutOff    int // members, from the head on
 		wantShare float64
 	}{
-		{"the head", 1, 0.4},
+		// Direct messages would give the stream a quarter of the link, and one more receiver half.
+		// It yields up to a third of that after each attempt to take the member back.
+		{"the head", 1, 1.0 / 3},
 		{"all", 4, 0.22},
 	}
 	for _, test := range tests {
@@ -438,7 +440,7 @@ func TestTransferToEndOfChain(t *testing.T) {
 		}
 	}
 	if group.leader() != successor || withoutLeader > 50*time.Millisecond {
-		t.Errorf("member %d leads, want %d; nobody has led for %v", group.leader().id, successor.id, withoutLeader)
+		t.Errorf("member %d leads, want %d; no member has led for %v", group.leader().id, successor.id, withoutLeader)
 	}
 }
 
