@@ -23,7 +23,8 @@
 // of CPU time, memory or disk speed. Package size measures volumes of many files.
 //
 // Scans measures the jobs that read a whole volume of small files, on hard disks, and AgedImage
-// the fragmentation of a large one.
+// the fragmentation of a large one. StreamLosses is like Failover for the followers during a stream
+// of large writes.
 package bench
 
 import (

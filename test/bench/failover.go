@@ -13,7 +13,6 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/test/lab"
-	"holdfast/test/lab/work"
 )
 
 // loss is a row of the failover table.
@@ -78,10 +77,6 @@ func failoverColumn(
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
 
-	guests, err := l.Boot(ctx, 1)
-	if err != nil {
-		return nil, err
-	}
 	servers, err := l.FormCluster(ctx, lab.ClusterOptions{
 		Binary: binary,
 		Roles:  roles,
@@ -91,10 +86,7 @@ func failoverColumn(
 		return nil, err
 	}
 
-	if err := guests[0].Mount(ctx, servers.Export(), options.Version, "/mnt"); err != nil {
-		return nil, err
-	}
-	load, err := guests[0].StartLoad(ctx, work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
+	load, err := startProbe(ctx, l, servers, options.Version)
 	if err != nil {
 		return nil, err
 	}
@@ -108,10 +100,7 @@ func failoverColumn(
 			}
 		}
 		fmt.Fprintf(options.Log, "bench: %v: %s: %v\n", roles, loss.name, waits)
-
-		slices.Sort(waits)
-		median := waits[len(waits)/2]
-		cells[loss.name] = fmt.Sprintf("%d (%d)", median.Milliseconds(), slices.Max(waits).Milliseconds())
+		cells[loss.name] = describeWaits(waits)
 	}
 
 	if errs := load.Errors(); len(errs) > 0 {
@@ -134,9 +123,7 @@ func (s loss) measure(ctx context.Context, servers *lab.Cluster, load *lab.Load)
 
 	victim := leader
 	if s.follower {
-		// The first other node has data, because a witness comes last.
-		i := slices.IndexFunc(servers.Nodes, func(node *lab.Node) bool { return node != leader })
-		victim = servers.Nodes[i]
+		victim = firstFollower(servers, leader)
 	}
 
 	began := time.Now()
@@ -148,4 +135,17 @@ func (s loss) measure(ctx context.Context, servers *lab.Cluster, load *lab.Load)
 	wait := load.LongestGap(began).Round(time.Millisecond)
 	healErr := heal()
 	return wait, errors.Join(beatsErr, healErr)
+}
+
+// firstFollower returns the first node that is not the leader. It has data, because a witness comes
+// last.
+func firstFollower(servers *lab.Cluster, leader *lab.Node) *lab.Node {
+	i := slices.IndexFunc(servers.Nodes, func(node *lab.Node) bool { return node != leader })
+	return servers.Nodes[i]
+}
+
+// describeWaits returns the median and the longest of the waits, in milliseconds.
+func describeWaits(waits []time.Duration) string {
+	median := slices.Sorted(slices.Values(waits))[len(waits)/2]
+	return fmt.Sprintf("%d (%d)", median.Milliseconds(), slices.Max(waits).Milliseconds())
 }

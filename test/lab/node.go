@@ -306,6 +306,7 @@ const (
 	LossKill     Loss = "SIGKILL"   // its process dies
 	LossStop     Loss = "SIGSTOP"   // it hangs
 	LossLink     Loss = "link down" // it is cut off from nodes and clients
+	LossMute     Loss = "mute"      // what it sends to other nodes is dropped
 	LossTransfer Loss = "transfer"  // it transfers leadership
 )
 
@@ -328,6 +329,10 @@ func (c *Cluster) Lose(ctx context.Context, node *Node, how Loss) (heal func() e
 		}
 		heal = func() error { return errors.Join(network.LinkUp(node.Name), network.LinkUp(node.PeerPort)) }
 		return heal, errors.Join(network.LinkDown(node.Name), network.LinkDown(node.PeerPort))
+
+	case LossMute:
+		heal = func() error { return c.lab.Net.Pass(node.PeerPort) }
+		return heal, c.lab.Net.DropFrom(node.PeerPort)
 
 	case LossTransfer:
 		hasNoData := func(member *Node) bool { return member.Role != cluster.RoleData }

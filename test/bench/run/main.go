@@ -99,6 +99,8 @@ func run(ctx context.Context) error {
 	agedImage := flag.Bool("aged-image", false,
 		"instead, measure the reading of an image that was overwritten after a snapshot, on hard disks")
 	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
+	streamLosses := flag.Bool("stream-losses", false,
+		"instead, measure how long a client waits when a follower that passes large writes on is lost")
 	aging := flag.Int("aging", 0,
 		"instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
 	scaling := flag.Bool("scaling", false, "instead, measure the total rate of up to nine volumes on up to nine nodes")
@@ -138,6 +140,9 @@ func run(ctx context.Context) error {
 	}
 	if *failover {
 		return bench.Failover(ctx, options, os.Stdout)
+	}
+	if *streamLosses {
+		return bench.StreamLosses(ctx, options, os.Stdout)
 	}
 	if *overload {
 		chosen := strings.Split(*situations, ",")
