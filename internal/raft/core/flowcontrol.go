@@ -15,13 +15,17 @@ const (
 	SmallBytes = 64 << 10
 )
 
-// The base latency is valid for baseLifetimeFactor times its own length, within these bounds. A
+// A base latency is valid for baseLifetimeFactor times its own length, within these bounds. A
 // probe idles the disks for about one base latency, so probes cost about 1% of the throughput.
 const (
 	baseLifetimeFactor = 100
 	minBaseLifetime    = 2 * time.Second
 	maxBaseLifetime    = 10 * time.Second
 )
+
+// largeWriteFlushes is how many flushes a write of large entries takes at most: one for the log, as
+// for a small entry, and two for the file system's journal, because a pack has grown.
+const largeWriteFlushes = 3
 
 // flowControl limits how many bytes may be proposed but not yet applied. It times one sample entry
 // at a time to predict the latency of the next.
@@ -31,17 +35,49 @@ const (
 // shares that cost. The base latency tells them apart. It cannot be seen behind a queue, and disks
 // and links change their speed. So when it has expired and the latency is high, a probe lets the
 // queue drain and measures it again, like the ProbeRTT phase of TCP BBR.
+//
+// There are two base latencies, because there are two questions. That of a large entry says how
+// long a queue must be to keep the disks busy. It includes the transfer of the data, which a
+// shorter queue avoids, and so cannot say how long other clients have to wait. That of a small
+// entry does.
 type flowControl struct {
 	minWindow, maxWindow uint64
 	window               uint64 // bytes; between minWindow and maxWindow
 	sample               flowSample
 
-	// baseLatency is the latency of minWindow bytes with no queue ahead of them, or 0 if unknown.
-	baseLatency   int64
-	baseExpiresAt int64
-	probing       bool
+	// large is the latency of minWindow bytes, and small that of at most SmallBytes.
+	large, small baseLatency
+	probe        probeKind
+	// congested is set if the last sample had a full queue ahead of it, and took over QueueTime. Up
+	// to QueueTime, the window grows whatever the base latencies are, so fast disks need no probes.
+	congested bool
 	// sharedUntil is until when other clients are expected to wait behind large writes.
 	sharedUntil int64
+}
+
+// probeKind says which base latency is being measured.
+type probeKind uint8
+
+const (
+	noProbe probeKind = iota
+	largeProbe
+	smallProbe
+)
+
+// baseLatency is the latency of an entry with no queue ahead of it.
+type baseLatency struct {
+	ns        int64 // 0 if unknown
+	expiresAt int64
+}
+
+// renew records the result of a probe, in nanoseconds.
+func (b *baseLatency) renew(now, latency int64) {
+	// A sudden rise may be one unlucky write, so it lasts only as long as the previous value did.
+	lifetime := baseLifetimeFactor * time.Duration(min(latency, b.ns))
+	lifetime = min(max(lifetime, minBaseLifetime), maxBaseLifetime)
+
+	b.ns = latency
+	b.expiresAt = now + int64(lifetime)
 }
 
 // flowSample describes the entry that is being timed. The zero value means that there is none.
@@ -62,12 +98,16 @@ func newFlowControl(minWindow, maxWindow uint64) flowControl {
 // admits reports whether an entry of the given size may be proposed while inFlight bytes are not
 // yet applied. Small entries may exceed the window a little, unless the queue must drain.
 func (f *flowControl) admits(inFlight uint64, size int) bool {
+	if f.probe == smallProbe {
+		return inFlight == 0 || inFlight+uint64(size) <= SmallBytes
+	}
+
 	limit := f.window
-	if f.probing {
+	if f.probe == largeProbe {
 		limit = f.minWindow
 	}
 
-	draining := f.probing && f.sample.bytesLeft == 0
+	draining := f.probe == largeProbe && f.sample.bytesLeft == 0
 	if size <= SmallBytes && !draining {
 		limit += max(limit/8, f.minWindow/4)
 	}
@@ -77,8 +117,13 @@ func (f *flowControl) admits(inFlight uint64, size int) bool {
 // proposed records a new proposal, which becomes the sample if there is none. inFlight includes its
 // bytes.
 func (f *flowControl) proposed(now int64, inFlight uint64) {
-	if f.probing && inFlight < f.minWindow {
+	if f.probe == largeProbe && inFlight < f.minWindow {
 		return // a small write takes fewer flushes than a large one
+	}
+	if f.probe == smallProbe && inFlight > SmallBytes {
+		// The small entry is behind large ones of its own client. Try again later.
+		f.small.renew(now, f.small.ns)
+		f.probe = noProbe
 	}
 
 	// Of several entries that are proposed together, the last has the whole queue ahead of it.
@@ -107,30 +152,35 @@ func (f *flowControl) applied(now int64, bytes uint64) {
 	}
 
 	took := max(now-f.sample.proposedAt, 1)
-	if f.probing {
+	if f.probe != noProbe {
 		// A larger window does not help a process that is short of CPU.
-		f.endProbe(now, took-f.sample.stalledNS)
+		f.endProbe(now, max(took-f.sample.stalledNS, 0))
 		return
 	}
 
-	if f.sample.bytes >= f.minWindow {
-		f.baseLatency = min(f.baseLatency, took)
+	isLarge := f.sample.bytes >= f.minWindow
+	if isLarge {
+		f.large.ns = min(f.large.ns, took)
 	}
+	f.small.ns = min(f.small.ns, took)
 	f.resize(now, took)
 
-	// Up to QueueTime, the window grows whatever the base latency is, so fast disks need no probes.
-	f.probing = f.sample.bytes >= f.minWindow && took > int64(QueueTime) && now >= f.baseExpiresAt
+	// Other clients would wait for the probe, so it must be able to change the target.
+	matters := now >= f.sharedUntil || f.large.ns < largeWriteFlushes*f.small.ns
+	f.congested = isLarge && took > int64(QueueTime)
+	if f.congested && matters && now >= f.large.expiresAt {
+		f.probe = largeProbe
+	}
 }
 
 // endProbe records a new base latency, in nanoseconds.
 func (f *flowControl) endProbe(now, latency int64) {
-	// A sudden rise may be one unlucky write, so it lasts only as long as the previous value did.
-	lifetime := baseLifetimeFactor * time.Duration(min(latency, f.baseLatency))
-	lifetime = min(max(lifetime, minBaseLifetime), maxBaseLifetime)
-
-	f.baseLatency = latency
-	f.baseExpiresAt = now + int64(lifetime)
-	f.probing = false
+	if f.probe == smallProbe {
+		f.small.renew(now, latency)
+	} else {
+		f.large.renew(now, latency)
+	}
+	f.probe = noProbe
 }
 
 // resize adapts the window to took, the nanoseconds from proposing the sample entry to applying it.
@@ -159,20 +209,33 @@ func (f *flowControl) resize(now, took int64) {
 
 // noteContention records that a client's small entry has met the large entries of another client.
 // For the next two seconds, targetLatency then keeps the queue short.
-func (f *flowControl) noteContention(now int64) { f.sharedUntil = now + int64(2*time.Second) }
+func (f *flowControl) noteContention(now int64) {
+	f.sharedUntil = now + int64(2*time.Second)
+
+	// This entry can be timed. It has to wait for the queue anyway, so the probe hardly delays it.
+	if f.probe == noProbe && f.congested && now >= f.small.expiresAt {
+		f.probe = smallProbe
+		f.sample = flowSample{}
+	}
+}
 
 // targetLatency returns how many nanoseconds may pass from proposing an entry to applying it.
 func (f *flowControl) targetLatency(now int64) int64 {
-	// An entry waits for the write in progress and for its own, however small they are. A little
-	// more time lets each write carry several entries.
-	batching := min(f.baseLatency/2, int64(QueueTime))
-	shared := max(2*f.baseLatency+batching, int64(QueueTime))
 	if now < f.sharedUntil {
-		return shared
+		// Only flushes and round trips justify a longer wait. No window saves time on transfers.
+		return shortestTarget(min(f.large.ns, largeWriteFlushes*f.small.ns))
 	}
 
 	// While no other client waits, a slow disk gets a longer queue. The queue holds two writes,
 	// whose flushes then take less than a quarter of the time.
-	queueTime := min(8*f.baseLatency, int64(BulkQueueTime))
-	return max(f.baseLatency+queueTime, shared)
+	queueTime := min(8*f.large.ns, int64(BulkQueueTime))
+	return max(f.large.ns+queueTime, shortestTarget(f.large.ns))
+}
+
+// shortestTarget returns the least latency to aim for if each write takes writeNS nanoseconds.
+func shortestTarget(writeNS int64) int64 {
+	// An entry waits for the write in progress and for its own, however small they are. A little
+	// more time lets each write carry several entries.
+	batching := min(writeNS/2, int64(QueueTime))
+	return max(2*writeNS+batching, int64(QueueTime))
 }

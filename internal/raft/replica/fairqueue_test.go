@@ -35,6 +35,8 @@ type slowDisk struct {
 	packLatency time.Duration
 	// throttled means that the process cannot run during a write, as if that used up its CPU quota.
 	throttled bool
+	// skipsCommits means that a new commit index alone takes no time, as with a real log.
+	skipsCommits bool
 
 	limit   writeLimit
 	now     int64
@@ -140,6 +142,10 @@ func (d *slowDisk) write(t *testing.T) {
 	took := d.latency + time.Duration(bytes*int64(time.Second)/d.rate)
 	if bytes > core.SmallBytes {
 		took += d.packLatency
+	}
+	mustSync := slices.ContainsFunc(d.writing, func(work core.AppendWork) bool { return work.Sync })
+	if d.skipsCommits && !mustSync {
+		took = 0
 	}
 	d.limit.record(int(bytes), took)
 	d.done = d.now + int64(took)
@@ -323,6 +329,43 @@ func TestChangingDisk(t *testing.T) {
 		if phase.wantWait > 0 && (len(waits) == 0 || waits[len(waits)/2] > phase.wantWait) {
 			t.Errorf("%s: small entries took %v, want a median of at most %v", phase.name, waits, phase.wantWait)
 		}
+	}
+}
+
+// TestSmallBesideLarge checks that the time to transfer a large entry is no reason for a longer
+// queue. The disk takes as long for one MiB as for its flushes.
+func TestSmallBesideLarge(t *testing.T) {
+	disk := newSlowDisk(t, 15*time.Millisecond, 20<<20)
+	disk.packLatency = 30 * time.Millisecond
+	disk.skipsCommits = true
+	large := make([]byte, 1<<20)
+	large[0] = 'g'
+
+	var writtenMiB, smallWrites int
+	disk.applied = func(entry []byte) {
+		if entry[0] == 'g' {
+			writtenMiB++
+		} else {
+			smallWrites++
+		}
+		disk.fresh = append(disk.fresh, entry)
+	}
+
+	// The large writer has had the disk to itself, so flow control has never seen a small entry.
+	disk.run(t, time.Second, func() {})
+	disk.fresh = slices.Repeat([][]byte{large}, 64)
+	disk.run(t, 5*time.Second, func() {})
+	disk.fresh = append(disk.fresh, []byte("modest"))
+	disk.run(t, 10*time.Second, func() {})
+
+	const seconds = 30
+	writtenMiB = 0
+	smallWrites = 0
+	disk.run(t, (10+seconds)*time.Second, func() {})
+	t.Logf("in %d s: %d small writes, %d MiB", seconds, smallWrites, writtenMiB)
+	if smallWrites < 7*seconds || writtenMiB < 9*seconds {
+		t.Errorf("got %d small writes and %d MiB a second, want at least 7 and 9",
+			smallWrites/seconds, writtenMiB/seconds)
 	}
 }
 
