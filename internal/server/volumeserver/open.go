@@ -185,7 +185,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 			SegmentBytes: cfg.SegmentBytes,
 			Memory:       cfg.Caches.log,
 			Bulk:         volume.BulkIn,
-			CacheBulk:    s.cachesWrites,
+			CacheBulk:    s.cachesBulk,
 		},
 		volume: volume.Config{
 			ID:             vol.Handle,

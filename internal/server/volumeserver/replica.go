@@ -5,6 +5,7 @@ import (
 	"context"
 	"path/filepath"
 	"sync/atomic"
+	"time"
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/memory"
@@ -124,6 +125,11 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 // cachesWrites reports whether clients may soon read the data that this replica writes. That is so
 // on the leader, and is assumed while the replica is being opened.
 func (s *Server) cachesWrites() bool { return s.replica.Replica == nil || s.replica.Serving() }
+
+// cachesBulk is like cachesWrites for the bulk of a log entry, but excepts long streams.
+func (s *Server) cachesBulk(entry []byte) bool {
+	return s.cachesWrites() && !s.streams.add(time.Now(), volume.Sender(entry), len(entry))
+}
 
 // gatewayRaft is the gateway's view of the Raft group.
 type gatewayRaft struct {

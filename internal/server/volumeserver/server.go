@@ -55,6 +55,7 @@ type Server struct {
 	fast       *capacity.Disk // may be nil
 	files      ReplicaFiles
 	wal        *wal.Log
+	streams    writeStreams // only the log uses it
 	volume     *volume.Volume
 	openedTerm uint64 // the log's term when it was opened
 	// replica is shared by the parts, and stays empty until openReplica, which needs them.

@@ -8,8 +8,8 @@
 // crash (see recover.go).
 //
 // On ext4 and XFS the write bypasses the page cache (vfs.Direct), because a log is seldom read.
-// After entries have been read from disk for a lagging follower, the next segment's worth of writes
-// goes through the page cache, as does a Batch that requests it.
+// While entries are being read from disk for a lagging follower, writes go through the page cache,
+// as does a Batch that requests it.
 //
 // A buffered append (Batch.Buffered) only writes to the page cache. Sync makes it durable while
 // further appends continue.

@@ -46,9 +46,10 @@ type Options struct {
 	// 4096. If it is 0 or out of range, or if Bulk is nil, the whole entry goes into a segment.
 	// Existing packs are read regardless.
 	Bulk func(data []byte) (off, n int)
-	// CacheBulk, if not nil, reports whether bulk should be written through the page cache because
-	// it is likely to be read soon. It must not call the Log.
-	CacheBulk func() bool
+	// CacheBulk, if not nil, reports whether the bulk of an entry should be written through the
+	// page cache because it is likely to be read soon. Any bulk that is written together with it
+	// then goes there too. It is never called concurrently, and must not call the Log.
+	CacheBulk func(data []byte) bool
 	// Rand returns the random numbers used as segment salts and pack IDs. The default is the
 	// runtime's unpredictable generator. It is never called concurrently.
 	Rand func() uint64
@@ -153,7 +154,7 @@ type Log struct {
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
 	// pageCacheBytesLeft is the number of bytes that must still be written through the page cache
-	// rather than directly. Complete resets it whenever it has to read from disk.
+	// rather than directly. Complete raises it whenever it has to read from disk.
 	pageCacheBytesLeft atomic.Int64
 
 	appendWaiting atomic.Bool // an append is waiting for the segment that is being prepared

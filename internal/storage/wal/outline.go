@@ -71,9 +71,7 @@ func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 		last--
 	}
 
-	// A reader that lags will also want the next entries, so they are written through the page
-	// cache.
-	l.pageCacheBytesLeft.Store(l.opts.SegmentBytes)
+	l.expectMoreReads(entries[first : last+1])
 	read, err := l.Entries(entries[first].Index, entries[last].Index+1, math.MaxUint64)
 	if err != nil {
 		return nil, err
@@ -85,4 +83,25 @@ func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 		return nil, ErrUnavailable
 	}
 	return slices.Concat(entries[:first], read, entries[last+1:]), nil
+}
+
+// For each byte that Complete reads, readAheadFactor bytes go through the page cache, and at least
+// minReadAheadBytes in all.
+const (
+	readAheadFactor   = 4
+	minReadAheadBytes = 1 << 20
+)
+
+// expectMoreReads has the next writes go through the page cache, because a reader that lags will
+// want them after the given entries. Their amount is in proportion to those: a stream of writes
+// outruns the cache of entries now and then, which must not cost it a copy of all its data.
+func (l *Log) expectMoreReads(read []raftpb.Entry) {
+	left := max(l.pageCacheBytesLeft.Load(), 0)
+	for i := range read {
+		left += readAheadFactor * cost(&read[i])
+	}
+	left = max(left, minReadAheadBytes)
+
+	// This may undo a concurrent write's subtraction, which only caches a little more.
+	l.pageCacheBytesLeft.Store(min(left, l.opts.SegmentBytes))
 }

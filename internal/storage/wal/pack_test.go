@@ -73,7 +73,7 @@ func TestPacks(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			opts := packOptions()
 			opts.SegmentBytes = 1 << 20
-			opts.CacheBulk = func() bool { return tt.cached }
+			opts.CacheBulk = func([]byte) bool { return tt.cached }
 			log, err := Open(tt.fs, tt.dir, opts)
 			must(t, err)
 			want := append(span(1, 7, 1, 300<<10), entry(8, 1, 100))
@@ -260,5 +260,31 @@ func TestPackOnFullDisk(t *testing.T) {
 			must(t, log.TruncatePrefix(4))
 			wantPacks(t, log, 0)
 		})
+	}
+}
+
+// TestOneReadCachesLittle checks that a reader must keep lagging to keep writes in the page cache.
+func TestOneReadCachesLittle(t *testing.T) {
+	opts := packOptions()
+	opts.SegmentBytes = 8 << 20
+	opts.CacheBytes = -1
+	log, err := Open(simdisk.New(1), testDir, opts)
+	must(t, err)
+	defer log.Close()
+
+	const entryBytes = 512 << 10
+	must(t, log.Append(Batch{Entries: span(1, 1, 1, entryBytes)}))
+	outline, err := log.Outline(1, 2, 1<<20)
+	must(t, err)
+	_, err = log.Complete(outline)
+	must(t, err)
+
+	must(t, log.Append(Batch{Entries: span(2, 3, 1, entryBytes)}))
+	if !log.expectsReads() {
+		t.Error("right after a read, writes bypass the page cache, want them cached")
+	}
+	must(t, log.Append(Batch{Entries: span(4, 3+readAheadFactor, 1, entryBytes)}))
+	if log.expectsReads() {
+		t.Error("long after a single read, writes are cached, want them to bypass the page cache")
 	}
 }

@@ -33,6 +33,7 @@ type packer struct {
 	syncedEnd    int64       // end of the durable payloads
 	allocatedEnd int64
 	pending      [][]byte
+	wantsCache   bool // Options.CacheBulk holds for a pending payload
 }
 
 // bulkOf returns the part of an entry's data that belongs in a pack. size is 0 if there is none.
@@ -74,6 +75,9 @@ func (l *Log) packEntries(content *frame) error {
 		}
 		active.pending = append(active.pending, entry.Data[start:start+size])
 		active.end += int64(size)
+		if l.opts.CacheBulk != nil && l.opts.CacheBulk(entry.Data) {
+			active.wantsCache = true
+		}
 
 		// Until the first bulk, entries and wholeEntries are the same slice, which must stay as it
 		// is.
@@ -97,6 +101,7 @@ func (l *Log) dropPending() {
 	if active := l.packer; active != nil {
 		clear(active.pending)
 		active.pending = active.pending[:0]
+		active.wantsCache = false
 		active.end = active.writtenEnd
 	}
 }
@@ -165,10 +170,7 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 		return func() (int64, error) { return 0, nil }
 	}
 
-	cached := l.expectsReads()
-	if !cached && l.opts.CacheBulk != nil {
-		cached = l.opts.CacheBulk()
-	}
+	cached := l.expectsReads() || active.wantsCache
 	write := func() error {
 		if err := active.allocate(max(l.maxPackBytes(), active.end)); err != nil {
 			return err
