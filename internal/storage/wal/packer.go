@@ -242,11 +242,11 @@ func (l *Log) sealPack() {
 // allocate preallocates disk space for the pending payloads and some more, but not beyond the
 // offset limit in the pack.
 func (p *packer) allocate(limit int64) error {
-	// The extra space is in proportion to what the pack holds, so an empty pack gets none.
-	if p.end <= p.allocatedEnd || p.writtenEnd == 0 {
+	if p.end <= p.allocatedEnd {
 		return nil
 	}
 
+	// The extra space is in proportion to what the pack holds, so an empty pack gets none.
 	from := max(p.allocatedEnd, p.writtenEnd)
 	ahead := min(p.writtenEnd/aheadDivisor, maxAheadBytes)
 	to := min(p.end+roundUp(ahead, pageBytes), limit)
@@ -266,8 +266,9 @@ func (p *packer) allocate(limit int64) error {
 // the page cache where possible, unless cached is set.
 func (p *packer) write(cached, durable bool) error {
 	// A direct write makes only its own data durable, so no earlier payload may be waiting for a
-	// sync.
-	canWriteDirect := p.direct != nil && p.syncedEnd == p.writtenEnd
+	// sync. Nor may it lengthen the file: before Linux 6.7 (commit 91562895f803), ext4 could leave
+	// the new length out of the sync.
+	canWriteDirect := p.direct != nil && p.syncedEnd == p.writtenEnd && p.end <= p.allocatedEnd
 	if durable && !cached && canWriteDirect {
 		_, err := p.direct.WriteVSync(p.pending, p.writtenEnd)
 		if !errors.Is(err, vfs.ErrNotDirect) {
