@@ -667,6 +667,39 @@ func TestOrdersAreChecked(t *testing.T) {
 	}
 }
 
+// TestOnlyLeadersOwnEntriesArePassedOn orders a follower to pass on an entry of an earlier term.
+// The leader may have a different entry at that index, which the follower has yet to receive.
+func TestOnlyLeadersOwnEntriesArePassedOn(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	group.mustPropose()
+	group.settle()
+	former := group.leader()
+	old := former.core.lastIndex
+
+	if _, err := former.core.TransferLeader(former.clock(), 0 /* any member */, ""); err != nil {
+		t.Fatal(err)
+	}
+	former.flush()
+	group.run(time.Second)
+
+	leader := group.leader()
+	follower := leader.others()[0]
+	for index, wantMessages := range map[uint64]int{old: 0, leader.core.lastIndex: 1} {
+		follower.core.Step(follower.clock(), raftpb.Message{
+			Type:       transport.MsgPassOn,
+			From:       leader.id,
+			To:         follower.id,
+			Term:       leader.core.Term(),
+			Index:      index - 1,
+			RejectHint: index,
+			Context:    order{to: leader.others()[1].id}.encode(),
+		})
+		if got := len(follower.core.Take().Messages); got != wantMessages {
+			t.Errorf("an order for entry %d has led to %d messages, want %d", index, got, wantMessages)
+		}
+	}
+}
+
 // TestProbeIsNotRepeatedInFull lets a follower return on a link that takes many heartbeats to carry
 // one message.
 func TestProbeIsNotRepeatedInFull(t *testing.T) {
