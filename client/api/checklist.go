@@ -12,27 +12,37 @@ const (
 	ChecklistNotify    = "notify"
 	ChecklistDrill     = "drill"
 	ChecklistZones     = "zones"
+	// ChecklistDelegations is a suggestion, and has an item for each volume that it concerns.
+	ChecklistDelegations = "delegations"
 )
 
 // ChecklistCodes lists the codes in the order of the checklist.
-var ChecklistCodes = []string{ChecklistSnapshots, ChecklistBackup, ChecklistNotify, ChecklistDrill, ChecklistZones}
+var ChecklistCodes = []string{
+	ChecklistSnapshots, ChecklistBackup, ChecklistNotify, ChecklistDrill, ChecklistZones, ChecklistDelegations,
+}
 
-// ChecklistItem is a precaution that the cluster lacks. It does not affect the verdict.
+// ChecklistItem is a precaution that the cluster lacks, or a setting that would make it faster. It
+// does not affect the verdict.
 type ChecklistItem struct {
-	Code string `json:"code"` // snapshots, backup, notify, drill or zones
+	Code string `json:"code"` // snapshots, backup, notify, drill, zones or delegations
 	// Text and Remedy say what is missing and what to do, each in one sentence.
 	Text   string `json:"text"`
 	Remedy string `json:"remedy"`
-	// Volumes lists the volumes that lack the precaution.
+	// Price says what following the remedy gives up, if anything.
+	Price string `json:"price,omitzero"`
+	// Volumes lists the volumes that the item concerns.
 	Volumes []string `json:"volumes,omitzero"`
 	// Dismissed is set if an administrator has asked not to be reminded.
 	Dismissed bool `json:"dismissed,omitzero"`
 }
 
+// IsSuggestion reports whether the item is about speed, and not a precaution.
+func (i *ChecklistItem) IsSuggestion() bool { return i.Code == ChecklistDelegations }
+
 // ChecklistRequest replaces the set of dismissed items.
 type ChecklistRequest struct {
-	// Dismissed lists the items not to be reminded of: snapshots, backup, notify, drill or zones.
-	// All others are restored.
+	// Dismissed lists the items not to be reminded of: snapshots, backup, notify, drill, zones or
+	// delegations. All others are restored.
 	Dismissed []string `json:"dismissed,omitzero"`
 }
 

@@ -217,6 +217,16 @@ type DuplicateOwners struct {
 	Last       time.Time `json:"last"`
 }
 
+// Rereading estimates what a volume would gain from setting its delegations to old.
+type Rereading struct {
+	// Requests is the number of requests that clients have sent.
+	Requests int64 `json:"requests"`
+	// Avoidable is how many fewer they would have sent.
+	Avoidable int64 `json:"avoidable"`
+	// Hours is the length of the period, from 1 to 24. It has ended within the last hour.
+	Hours int `json:"hours"`
+}
+
 // AddressStatus is an address that clients mount.
 type AddressStatus struct {
 	Address string `json:"address"`

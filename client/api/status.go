@@ -72,7 +72,7 @@ type Status struct {
 	Alerts  []Alert `json:"alerts,omitempty"`
 	// Tolerance is omitted if nothing is running, or if something is down or in an unknown state.
 	Tolerance *Tolerance `json:"tolerance,omitempty"`
-	// Checklist lists the precautions that the cluster lacks. They are not alerts.
+	// Checklist lists the precautions that the cluster lacks, and suggestions. They are not alerts.
 	Checklist []ChecklistItem `json:"checklist,omitzero"`
 	// ChecklistDismissed has the codes of all dismissed items, even of those that are not missing.
 	ChecklistDismissed []string `json:"checklist_dismissed,omitzero"`
@@ -453,6 +453,9 @@ type VolumeStatus struct {
 	ClientCount int `json:"client_count,omitempty"`
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
 	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
+	// Rereading is set if the volume is busy, and delegations would save most of its requests;
+	// leader only.
+	Rereading *Rereading `json:"rereading,omitzero"`
 	// Exports lists the first MaxStatusExports of the ExportCount exports.
 	Exports     []string `json:"exports"`
 	ExportCount int      `json:"export_count"`

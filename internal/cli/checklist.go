@@ -29,6 +29,10 @@ func newChecklist(o *options) *cobra.Command {
   drill      no volume has passed a drill
   zones      a volume's copies are not known to be in different zones
 
+The list also has a suggestion, which the status shows too:
+
+  delegations  most of a volume's requests reopen unchanged files, which delegations would save
+
 These are not alerts, and do not affect the verdict. Dismissing an item applies to all users, and
 also to volumes that are created later.
 
@@ -76,7 +80,8 @@ func fromRelease10(status *api.Status) bool {
 // changeChecklist dismisses further items, or restores all if dismiss is empty.
 func changeChecklist(cmd *cobra.Command, o *options, dismiss []string) error {
 	request := api.ChecklistRequest{Dismissed: dismiss}
-	if slices.Equal(dismiss, []string{"all"}) {
+	all := slices.Equal(dismiss, []string{"all"})
+	if all {
 		request.Dismissed = api.ChecklistCodes
 	}
 	if err := request.Check(); err != nil {
@@ -89,6 +94,11 @@ func changeChecklist(cmd *cobra.Command, o *options, dismiss []string) error {
 			return err
 		}
 		request.Dismissed = slices.Concat(status.ChecklistDismissed, request.Dismissed)
+
+		if all && status.ClusterVersion < clusterversion.SuggestedDelegations {
+			isUnknown := func(code string) bool { return code == api.ChecklistDelegations }
+			request.Dismissed = slices.DeleteFunc(request.Dismissed, isUnknown)
+		}
 	}
 
 	_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
@@ -108,18 +118,45 @@ func printChecklist(o *options, items []api.ChecklistItem) {
 			dismissed = append(dismissed, item.Code)
 			continue
 		}
-		o.sayf("%s: %s\n  -> %s", o.painter().paint(warn, item.Code), item.Text, item.Remedy)
+		o.sayf("%s: %s", o.painter().paint(warn, item.Code), itemText(&item))
 	}
+
+	dismissed = slices.Compact(dismissed) // Several volumes may have the same suggestion.
 	if len(dismissed) > 0 {
 		o.sayf("Missing, but dismissed: %s. To see them again, add --restore.", strings.Join(dismissed, ", "))
 	}
 }
 
-// checklistReminder returns a line about the items that are not dismissed, or "" if there are none.
+// itemText returns the lines of an item, without the final newline.
+func itemText(item *api.ChecklistItem) string {
+	text := item.Text
+	if item.Price != "" {
+		text += "\n  Price: " + item.Price
+	}
+	return text + "\n  -> " + item.Remedy
+}
+
+// printSuggestions prints the suggestions that are not dismissed. During a failure, they would only
+// distract.
+func printSuggestions(o *options, status *api.Status) {
+	if severity := status.Verdict.Severity; severity != api.SeverityOK && severity != api.SeverityAttention {
+		return
+	}
+
+	for _, item := range status.Checklist {
+		if item.IsSuggestion() && !item.Dismissed {
+			fmt.Fprintf(o.out, "\nSuggestion: %s\n  To hide this, run `holdfast doctor checklist --dismiss %s`.\n",
+				itemText(&item), item.Code)
+		}
+	}
+}
+
+// checklistReminder returns a line about the missing precautions that are not dismissed, or "" if
+// there are none.
 func checklistReminder(status *api.Status) string {
 	var codes []string
 	for _, item := range status.Checklist {
-		if !item.Dismissed {
+		if !item.Dismissed && !item.IsSuggestion() {
 			codes = append(codes, item.Code)
 		}
 	}

@@ -27,3 +27,32 @@ func TestStatusRemindsAfterSwitch(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusSuggests(t *testing.T) {
+	for _, tt := range []struct {
+		severity        api.Severity
+		dismissed, want bool
+	}{
+		{severity: api.SeverityOK, want: true},
+		{severity: api.SeverityOK, dismissed: true},
+		{severity: api.SeverityRisk},
+	} {
+		item := api.ChecklistItem{Code: "delegations", Text: "Gain.", Price: "Waits.", Remedy: "Set it."}
+		item.Dismissed = tt.dismissed
+		status := &api.Status{
+			Verdict:   api.Verdict{Severity: tt.severity},
+			Checklist: []api.ChecklistItem{{Code: "backup", Text: "No backup."}, item},
+		}
+
+		var out strings.Builder
+		printSuggestions(&options{out: &out}, status)
+		want := ""
+		if tt.want {
+			want = "\nSuggestion: Gain.\n  Price: Waits.\n  -> Set it.\n" +
+				"  To hide this, run `holdfast doctor checklist --dismiss delegations`.\n"
+		}
+		if out.String() != want {
+			t.Errorf("%+v: got %q, want %q", tt, out.String(), want)
+		}
+	}
+}

@@ -304,6 +304,7 @@ func printStatusCluster(o *options, status *api.Status) error {
 	if reminder := checklistReminder(status); reminder != "" && slices.ContainsFunc(status.Volumes, hasSwitched) {
 		fmt.Fprintf(o.out, "\n%s\n", reminder)
 	}
+	printSuggestions(o, status)
 
 	colors := o.painter()
 	coordinator := "node " + status.ClusterLeader

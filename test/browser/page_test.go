@@ -211,6 +211,30 @@ func TestRefusedClient(t *testing.T) {
 	page.Await("main", `Available to clients.*% full`)
 }
 
+// TestSuggestion follows the suggestion of delegations. A real one takes an hour, so the test adds
+// it to the status that the page receives.
+func TestSuggestion(t *testing.T) {
+	site := startSite(t, calmTick)
+	page := site.open(site.Nodes[0])
+	page.Eval(`
+		const original = fetch;
+		window.fetch = async (path, options) => {
+			const response = await original(path, options);
+			if (!String(path).includes("/v1/status")) return response;
+			const status = await response.json();
+			status.checklist.push({ code: "delegations", text: "It saves.", price: "It waits.", volumes: ["demo"] });
+			return Response.json(status);
+		};`, nil)
+
+	page.Await("main", `What is missing.*What could be faster.*It saves. It waits.`)
+	page.Audit("suggestion")
+	page.Click("Choose delegations of demo")
+	page.Choose("Delegations", "old")
+	page.Click("Review")
+	page.typeName("demo")
+	page.confirm(`volume set demo --delegations old`, "Save", "was saved")
+}
+
 // TestHostileNames lets a client and a user choose names that would be markup. A script would open
 // a message box or violate the page's policy, either of which fails the test.
 func TestHostileNames(t *testing.T) {

@@ -15,7 +15,7 @@ const maxNamedVolumes = 3
 
 // Checklist returns the precautions that the cluster lacks. It looks for what was forgotten, so a
 // volume that protects only some of its exports counts as a decision. Whether a precaution works is
-// left to the alerts.
+// left to the alerts. Suggestions follow the precautions.
 func Checklist(state *cluster.State, status *api.Status) []api.ChecklistItem {
 	lacking := map[string][]string{}
 	for i := range state.Volumes {
@@ -37,7 +37,52 @@ func Checklist(state *cluster.State, status *api.Status) []api.ChecklistItem {
 		item.Text, item.Remedy = describeItem(state, code, item.Volumes)
 		items = append(items, item)
 	}
+	return append(items, suggestDelegations(state, status)...)
+}
+
+// delegationsPrice is what the setting old gives up; see docs/explanation/locks.md.
+const delegationsPrice = "The first change of such a file can wait 15 seconds or more if a client that has read it " +
+	"is down. After a failover, it can wait 14 seconds even for a running client, and 25 for one that is down. " +
+	"A client that is cut off can read outdated content."
+
+// suggestDelegations returns an item for each volume whose clients mostly reopen unchanged files.
+func suggestDelegations(state *cluster.State, status *api.Status) []api.ChecklistItem {
+	if state.Version < clusterversion.SuggestedDelegations {
+		return nil
+	}
+
+	var items []api.ChecklistItem
+	for i := range state.Volumes {
+		spec := &state.Volumes[i].Spec
+		live := status.Volume(spec.Name)
+		// The leader's estimate outlasts a change of the setting by some seconds.
+		if live == nil || live.Rereading == nil || spec.Delegations != config.DelegationsAuto {
+			continue
+		}
+
+		items = append(items, api.ChecklistItem{
+			Code: api.ChecklistDelegations,
+			Text: rereadingText(spec.Name, live.Rereading),
+			Remedy: fmt.Sprintf("If the price is acceptable, run `holdfast volume set %s --delegations %s`.",
+				spec.Name, config.DelegationsOld),
+			Price:     delegationsPrice,
+			Volumes:   []string{spec.Name},
+			Dismissed: slices.Contains(state.Checklist.Dismissed, api.ChecklistDelegations),
+		})
+	}
 	return items
+}
+
+// rereadingText says what a volume would have saved. The share is rounded down.
+func rereadingText(volume string, rereading *api.Rereading) string {
+	period := "hour"
+	if rereading.Hours > 1 {
+		period = fmt.Sprintf("%d hours", rereading.Hours)
+	}
+
+	percent := 100 * rereading.Avoidable / max(rereading.Requests, 1)
+	return fmt.Sprintf("The clients of volume %s mostly reopen unchanged files, and delegations would have saved "+
+		"about %d %% of their requests in the last %s.", volume, percent, period)
 }
 
 // missingPrecautions returns the codes of the items that apply to a volume. live may be nil.

@@ -91,3 +91,43 @@ func TestChecklist(t *testing.T) {
 		}
 	}
 }
+
+func TestSuggestDelegations(t *testing.T) {
+	busy := &api.Rereading{Requests: 1000, Avoidable: 839, Hours: 24}
+	volume := func(name, delegations string) cluster.Volume {
+		return cluster.Volume{Spec: config.VolumeSpec{Name: name, Delegations: delegations}}
+	}
+	state := &cluster.State{
+		Version: clusterversion.Newest,
+		Volumes: []cluster.Volume{
+			volume("idle", "auto"), volume("web", "auto"), volume("followed", "old"), volume("unknown", "auto"),
+		},
+	}
+	status := &api.Status{
+		Volumes: []api.VolumeStatus{{Name: "idle"}, {Name: "web", Rereading: busy}, {Name: "followed", Rereading: busy}},
+	}
+
+	items := suggestDelegations(state, status)
+	if len(items) != 1 || items[0].Dismissed {
+		t.Fatalf("got %+v, want one item that is not dismissed", items)
+	}
+	text := items[0].Text + items[0].Price + items[0].Remedy
+	for _, want := range []string{
+		"83 % of their requests in the last 24 hours", "15 seconds", "failover",
+		"`holdfast volume set web --delegations old`",
+	} {
+		if !strings.Contains(text, want) {
+			t.Errorf("got %q, want it to mention %q", text, want)
+		}
+	}
+
+	state.Checklist.Dismissed = []string{api.ChecklistDelegations}
+	if items := suggestDelegations(state, status); len(items) != 1 || !items[0].Dismissed {
+		t.Errorf("after dismissing it: got %+v, want one dismissed item", items)
+	}
+
+	state.Version = clusterversion.SuggestedDelegations - 1
+	if items := suggestDelegations(state, status); len(items) != 0 {
+		t.Errorf("before the upgrade is final: got %+v, want nothing", items)
+	}
+}

@@ -2,6 +2,7 @@ package workflow
 
 import (
 	"context"
+	"slices"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
@@ -12,6 +13,17 @@ import (
 func (e Env) SetChecklist(ctx context.Context, request api.ChecklistRequest) (api.Change, error) {
 	if err := request.Check(); err != nil {
 		return api.Change{}, err
+	}
+
+	if slices.Contains(request.Dismissed, api.ChecklistDelegations) {
+		state, err := e.Cluster.State(ctx)
+		if err != nil {
+			return api.Change{}, err
+		}
+		if state.Version < clusterversion.SuggestedDelegations {
+			return api.Change{}, conflict("the item delegations can be dismissed once the upgrade is final: " +
+				"upgrade all nodes, and run `holdfast node finalize-upgrade`")
+		}
 	}
 	return e.do(ctx, cluster.Command{SetChecklist: &cluster.SetChecklist{Dismissed: request.Dismissed}})
 }

@@ -189,3 +189,7 @@ const RestoresInPlace = release12
 
 // Cascade lets a leader send a stream of entries to one follower through another.
 const Cascade = release12
+
+// SuggestedDelegations adds the item delegations to the checklist. While it is dismissed, a node of
+// release 1.1 would refuse to dismiss any other.
+const SuggestedDelegations = release12

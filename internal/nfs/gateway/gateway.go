@@ -468,8 +468,13 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	if scoped && len(req.Rules) > 1 {
 		req.Rules = scope.SelectRules(req.Rules)
 	}
+
+	current := g.current.Load()
+	if current != nil && req.Call.Proc != procNull {
+		current.leader.CountRequest(&req.compound)
+	}
 	// A client whose lease has expired is reinstated through the log.
-	if current := g.current.Load(); current != nil && current.leader.FromCourtesyClient(&req.compound) {
+	if current != nil && current.leader.FromCourtesyClient(&req.compound) {
 		req.requireLog()
 	}
 
@@ -1188,6 +1193,7 @@ func (g *Gateway) Tick() {
 
 	g.Settle()
 	current.rejections.expire(g.cfg.Clock.MonotonicNS())
+	current.leader.UpdateRereading(g.cfg.Clock.WallNS())
 
 	if g.nfs3 != nil {
 		if command := current.replyAges.ExpiryCommand(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
@@ -1210,6 +1216,15 @@ func (g *Gateway) Tick() {
 		// If the proposal fails, the next call returns the command again.
 		_ = g.CommandNFS4(command)
 	}
+}
+
+// Rereading calls nfs4.Leader.Rereading. It returns nil if this node is not the leader.
+func (g *Gateway) Rereading() *nfs4.Rereading {
+	current := g.current.Load()
+	if current == nil {
+		return nil
+	}
+	return current.leader.Rereading()
 }
 
 // ConnClosed removes the state of a closed connection.

@@ -165,8 +165,9 @@ func newHarnessAt(t testing.TB, version uint32) *harness {
 	program3 := nfs3.New()
 	program4 := nfs4.New(nfs4.Config{
 		Replies: program3, Delegates: func(uint32) bool { return !h.noDelegations && !h.onlyOld },
-		DelegatesOld: func(uint32) bool { return h.onlyOld },
-		Admits:       func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
+		DelegatesOld:     func(uint32) bool { return h.onlyOld },
+		CouldDelegateOld: func(uint32) bool { return h.noDelegations && !h.onlyOld },
+		Admits:           func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
 	})
 	programs := []volume.Program{
 		program4,

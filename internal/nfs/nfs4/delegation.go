@@ -19,6 +19,7 @@ func (g *opener) delegate() (stateid locks.StateID, granted bool) {
 	// The history lets Leader.ShouldDelegate recognize the next OPEN of this file.
 	if leader := c.program.leader.Load(); leader != nil && open.readOnly() {
 		leader.openHistory.record(c.client, g)
+		g.imagineDelegation(leader)
 	}
 	return g.newDelegation()
 }

@@ -48,6 +48,7 @@ type Leader struct {
 	// leasesEnded is signaled when the expiry of a lease may have been completed.
 	leasesEnded wait.Changes
 	openHistory openHistory
+	rereading   rereading
 	bulkChange  bulkChange
 	opens       *unloggedOpens
 	renewals    *renewals

@@ -27,6 +27,9 @@ type Notes struct {
 	// unreachable means that the client gets no old files yet, because a new leader could not
 	// recall them in time. It is not logged.
 	unreachable bool
+	// couldDelegateOld means that only a setting keeps the OPEN from Offer with OnlyOld. It is not
+	// logged.
+	couldDelegateOld bool
 	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
 	// replicated state does not have.
 	Unlogged bool

@@ -69,7 +69,7 @@ func (o *openHistory) seenRecently(key *openHistoryKey, nowNS int64) bool {
 }
 
 // MayDelegate reports whether a request is an OPEN that may get a delegation. The caller stores the
-// result in Notes.Offer. MayDelegate sets Notes.OnlyOld.
+// result in Notes.Offer. MayDelegate sets Notes.OnlyOld and the notes that are not logged.
 func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	if !sum.opensToRead || nowNS < f.noDelegationsUntil.Load() {
 		return false
@@ -86,7 +86,14 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	coverage := f.program.coverage(export, f.vol.Version())
 	sum.Notes.OnlyOld = coverage == locks.OldFiles
 	sum.Notes.unreachable = sum.Notes.OnlyOld && f.program.cfg.HoldsRenewals && !f.renewals.reachable(sum.client())
+	sum.Notes.couldDelegateOld = sum.renewal.promptable && f.program.couldDelegateOld(export, f.vol.Version())
 	return coverage != locks.NoFiles
+}
+
+// couldDelegateOld is Config.CouldDelegateOld under a cluster version.
+func (p *Program) couldDelegateOld(export, version uint32) bool {
+	could := p.cfg.CouldDelegateOld
+	return could != nil && version >= clusterversion.OldFileDelegations && could(export)
 }
 
 // coverage returns which files of an export are delegated under a cluster version.

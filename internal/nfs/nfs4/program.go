@@ -49,6 +49,9 @@ type Config struct {
 	// (locks.Delegations.IsOld) of an export for which Delegates is false. Only the leader calls
 	// it.
 	DelegatesOld func(export uint32) bool
+	// CouldDelegateOld, if set, reports whether an export has no delegations, but DelegatesOld
+	// would give it some; see Leader.Rereading. Only the leader calls it.
+	CouldDelegateOld func(export uint32) bool
 	// Admits, if set, reports whether an export admits an address. Only the leader calls it.
 	Admits func(addr netip.Addr, export uint32) bool
 	// HoldsRenewals says that the node passes replies to Leader.HoldRenewal. Only the leader uses

@@ -89,6 +89,9 @@ type renewalNote struct {
 	holder   *holder // nil unless the reply should be held
 	releases int     // holder.releases at that time
 	prompts  bool    // the request was refused for a prompt
+	// promptable is set if the session could spare the slots for held renewals, and would send one
+	// if this request became a prompt.
+	promptable bool
 }
 
 func newRenewals(lease time.Duration) *renewals {
@@ -136,19 +139,20 @@ func (f *Leader) admitSlot(
 	session *leaderSession, args state.SequenceArgs, principal string, sum *Summary, logged bool, nowNS int64,
 ) nfsstatus.Status {
 	slots := slotRecorder{leader: f}
-	sum.renewal = renewalNote{}
+
+	// A client with state protection would send the renewal with Kerberos, as a user who may have
+	// no ticket.
+	hasSlots := session != nil && session.fore.MaxRequests >= minSlotsToHold
+	sum.renewal = renewalNote{promptable: hasSlots && (principal != "" || !session.hasStateProtection())}
+
 	holder, promptDue := f.renewals.find(args, nowNS)
 	if holder == nil {
 		return f.leases.Admit(slots, args, nowNS, sum.Mutates, logged)
 	}
 
 	// A client that is told to bind a back channel first waits for all of its replies.
-	mayHold := session != nil && session.fore.MaxRequests >= minSlotsToHold &&
-		f.leases.StatusFlags(args.Session, true /* wantsBack */) == 0
-
-	// A client with state protection would send the renewal with Kerberos, as a user who may have
-	// no ticket.
-	mayRenew := mayHold && (principal != "" || !session.hasStateProtection())
+	mayHold := hasSlots && f.leases.StatusFlags(args.Session, true /* wantsBack */) == 0
+	mayRenew := mayHold && sum.renewal.promptable
 	if mayRenew && promptDue && sum.mayPrompt() {
 		if prompted := f.leases.Prompt(slots, args); prompted {
 			f.renewals.notePrompt(holder, args, nowNS)

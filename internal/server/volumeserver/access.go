@@ -85,6 +85,12 @@ func (a *access) delegatesOld(export uint32) bool {
 	return a.spec.Load().Delegations == config.DelegationsOld && !a.auditsOpens(export)
 }
 
+// couldDelegateOld reports whether an export has no delegations only because they are off by
+// default. The setting none is a decision, which needs no advice.
+func (a *access) couldDelegateOld(export uint32) bool {
+	return a.spec.Load().Delegations == config.DelegationsAuto && !a.unwritable(export) && !a.auditsOpens(export)
+}
+
 // admits reports whether an export admits an address.
 func (a *access) admits(addr netip.Addr, export uint32) bool {
 	request := volume.Request{Rules: a.exports.Rules(addr)}

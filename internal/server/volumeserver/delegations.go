@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/locks"
@@ -30,6 +31,15 @@ func (cl *clientState) prepareHandover(ctx context.Context) {
 	})
 
 	_ = wait.For(ctx, done)
+}
+
+// rereading returns what delegations of old files would save, or nil if that is little.
+func (cl *clientState) rereading() *api.Rereading {
+	estimate := cl.gate.Rereading()
+	if estimate == nil {
+		return nil
+	}
+	return &api.Rereading{Requests: estimate.Requests, Avoidable: estimate.Avoidable, Hours: estimate.Hours}
 }
 
 // reportLosses records events for the client locks and delegations that this node has revoked since

@@ -7,6 +7,29 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
+func TestDelegationsAreSuggestedOnlyWhereTheyWouldBeNew(t *testing.T) {
+	const export = 1
+	for _, tc := range []struct {
+		setting                 string
+		readOnly, audited, want bool
+	}{
+		{setting: config.DelegationsAuto, want: true},
+		{setting: config.DelegationsAuto, readOnly: true},
+		{setting: config.DelegationsAuto, audited: true},
+		{setting: config.DelegationsOld},
+		{setting: config.DelegationsRead},
+		{setting: config.DelegationsNone},
+	} {
+		rights := &access{environment: environment{spec: new(atomic.Pointer[config.VolumeSpec])}}
+		rights.spec.Store(&config.VolumeSpec{Delegations: tc.setting})
+		rights.readOnly.Store(&map[uint32]bool{export: tc.readOnly})
+		rights.opensAudited.Store(&map[uint32]bool{export: tc.audited})
+		if got := rights.couldDelegateOld(export); got != tc.want {
+			t.Errorf("%+v: got %t, want %t", tc, got, tc.want)
+		}
+	}
+}
+
 func TestOldFilesAreDelegatedOnlyOnRequest(t *testing.T) {
 	const export = 1
 	for _, tc := range []struct {

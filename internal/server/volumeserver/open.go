@@ -58,10 +58,11 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 
 	var programs []volume.Program
 	nfs4Config := nfs4.Config{
-		Delegates:    server.access.delegates,
-		DelegatesOld: server.access.delegatesOld,
-		Unwritable:   server.access.unwritable,
-		Admits:       server.access.admits,
+		Delegates:        server.access.delegates,
+		DelegatesOld:     server.access.delegatesOld,
+		CouldDelegateOld: server.access.couldDelegateOld,
+		Unwritable:       server.access.unwritable,
+		Admits:           server.access.admits,
 
 		HoldsRenewals: true,
 		Backlogged:    func() bool { return server.requests.stalls.backlogged() },

@@ -93,6 +93,7 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 
 	status.Refusals = s.clients.limitRefusals()
 	status.DuplicateOwners = s.clients.duplicateOwners()
+	status.Rereading = s.clients.rereading()
 	status.Safety = report.Safety(status, vol, state.IsPair())
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cli"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -26,7 +27,7 @@ func TestChecklistAndEvents(t *testing.T) {
 		if out := onB(cli.ExitOK, "status"); strings.Contains(out, "checklist") {
 			t.Errorf("the status without a switch: got %s, want no checklist", out)
 		}
-		clitest.Mentions(t, onB(cli.ExitUsage, "doctor", "checklist", "--dismiss", "zone"), "drill and zones")
+		clitest.Mentions(t, onB(cli.ExitUsage, "doctor", "checklist", "--dismiss", "zone"), "zones and delegations")
 		onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "zones")
 		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "backup"), "dismissed: backup, zones.")
 
@@ -109,5 +110,17 @@ func TestDryRunsListChanges(t *testing.T) {
 		if after.Revision != before.Revision || len(refusals) > 0 {
 			t.Errorf("got revision %d and the refusals %v, want %d and none", after.Revision, refusals, before.Revision)
 		}
+	})
+}
+
+// TestChecklistBeforeFinalizing checks that the state gets no item that release 1.1 would refuse.
+func TestChecklistBeforeFinalizing(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		nodes := nodetest.NewWithVolume(t, nodetest.Options{Version: clusterversion.SuggestedDelegations - 1})
+		site := &clitest.Fleet{Cluster: nodes, Machines: map[string]*nodetest.Node{"a": nodes.Nodes[0]}}
+		onA := site.On("a")
+
+		clitest.Mentions(t, onA(cli.ExitFailed, "doctor", "checklist", "--dismiss", "delegations"), "finalize-upgrade")
+		clitest.Mentions(t, onA(cli.ExitOK, "doctor", "checklist", "--dismiss", "all"), "Missing, but dismissed")
 	})
 }
