@@ -78,8 +78,9 @@ func TestSuggestedDelegations(t *testing.T) {
 	with := serve("with delegations")
 	predicted := 100 * float64(estimate.Avoidable) / float64(estimate.Requests)
 	saved := 100 * (1 - with.requests/without.requests)
-	t.Logf("predicted %.1f %% of %d requests, saved %.1f %% of %.0f", predicted, estimate.Requests, saved, without.requests)
+	t.Logf("predicted %.1f %% of %d requests, saved %.1f %% of %.0f",
+		predicted, estimate.Requests, saved, without.requests)
 	if math.Abs(predicted-saved) > tolerancePercent {
-		t.Errorf("the share of requests that delegations save: got %.1f %%, want the predicted %.1f %%", saved, predicted)
+		t.Errorf("the share of saved requests: got %.1f %%, want the predicted %.1f %%", saved, predicted)
 	}
 }

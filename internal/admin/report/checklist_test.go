@@ -104,7 +104,9 @@ func TestSuggestDelegations(t *testing.T) {
 		},
 	}
 	status := &api.Status{
-		Volumes: []api.VolumeStatus{{Name: "idle"}, {Name: "web", Rereading: busy}, {Name: "followed", Rereading: busy}},
+		Volumes: []api.VolumeStatus{
+			{Name: "idle"}, {Name: "web", Rereading: busy}, {Name: "followed", Rereading: busy},
+		},
 	}
 
 	items := suggestDelegations(state, status)

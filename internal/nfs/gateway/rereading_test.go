@@ -70,7 +70,9 @@ func TestUnavoidableRereading(t *testing.T) {
 		"no callbacks": func(h *harness, _ *session4) {
 			h.newSessionOf("Linux NFSv4.2 c").reread("f", shareRead)
 		},
-		"unwanted":    func(_ *harness, s *session4) { s.reread("f", shareRead|nfsv4.OPEN4_SHARE_ACCESS_WANT_NO_DELEG) },
+		"unwanted": func(_ *harness, s *session4) {
+			s.reread("f", shareRead|nfsv4.OPEN4_SHARE_ACCESS_WANT_NO_DELEG)
+		},
 		"for writing": func(_ *harness, s *session4) { s.reread("f", shareBoth) },
 		"changed": func(_ *harness, s *session4) {
 			file := s.open("f", shareBoth)
