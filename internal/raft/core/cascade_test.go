@@ -349,9 +349,8 @@ func (s *sim) addLearner() *simNode {
 	learner := s.joiner()
 	leader := s.leader()
 
-	change := raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: learner.id}
-	err := leader.core.ProposeConfChange(leader.clock(), raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{change}})
-	if err != nil {
+	changes := []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: learner.id}}
+	if err := leader.core.ProposeConfChange(leader.clock(), raftpb.ConfChangeV2{Changes: changes}); err != nil {
 		s.t.Fatal(err)
 	}
 	leader.flush()
@@ -471,18 +470,18 @@ func TestHeadIsChosenByMeasurement(t *testing.T) {
 
 // TestSlowFollowerDoesNotSlowClients checks that a follower which cannot keep up is not waited for.
 func TestSlowFollowerDoesNotSlowClients(t *testing.T) {
-	handicaps := map[string]func(leader, follower *simNode){
-		"slow link": func(leader, follower *simNode) {
+	handicaps := map[string]func(follower *simNode){
+		"slow link": func(follower *simNode) {
 			for _, other := range follower.others() {
 				slowLink(other, follower, gigabit/10)
 			}
 		},
-		"slow disk": func(_, follower *simNode) { follower.crawls = 900 * simMS },
+		"slow disk": func(follower *simNode) { follower.crawls = 900 * simMS },
 	}
 	for name, handicap := range handicaps {
 		t.Run(name, func(t *testing.T) {
 			group := newWiredSim(t, 1, 3, gigabit)
-			handicap(group.leader(), group.leader().others()[0])
+			handicap(group.leader().others()[0])
 
 			// The stream has all of the leader's link that the slow follower does not use.
 			got := group.startCopy().measure(10 * time.Second)
