@@ -27,12 +27,15 @@ func NewCaches(bytes int64) *Caches {
 	logBytes := min(bytes/6, maxLogBytes)
 	inodeBytes := bytes / 3
 
+	// Entries in flight come on top. A small node admits as many bytes of them as its caches have.
+	uncommittedBytes := min(bytes, 2*maxLogBytes)
+
 	return &Caches{
 		bytes:    bytes,
 		metadata: diskstore.NewCache(bytes - inodeBytes - logBytes - bytes/memTablesDivisor),
 		inodes:   txn.NewInodes(inodeBytes),
 		places:   new(txn.Places),
-		log:      wal.NewMemory(logBytes),
+		log:      wal.NewMemory(logBytes, uncommittedBytes),
 	}
 }
 

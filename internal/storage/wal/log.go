@@ -163,7 +163,7 @@ type Log struct {
 	prepared chan prepareResult // results of the requests
 	done     chan struct{}      // closed when the preparing goroutine has exited
 
-	accountedBytes int64 // bytes accounted in Options.Memory; guarded by Memory.mu
+	accounted cacheUsage // as accounted in Options.Memory; guarded by Memory.mu
 
 	// mu guards the following fields; it is never held across I/O.
 	mu        sync.RWMutex
