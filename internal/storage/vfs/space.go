@@ -24,8 +24,13 @@ const (
 // CopiesOnWrite reports whether the file system needs new space for every overwrite.
 func (k Kind) CopiesOnWrite() bool { return k == Btrfs || k == ZFS }
 
-// KindOf returns the type of a file's file system, or 0 if the file is closed or not from OS.
+// KindOf returns the type of a file's file system, or 0 if the file is closed or not from OS. A
+// simulated file can name a type with a method Kind.
 func KindOf(f File) Kind {
+	if simulated, ok := f.(interface{ Kind() Kind }); ok {
+		return simulated.Kind()
+	}
+
 	var stat unix.Statfs_t
 	if file, ok := f.(*osFile); ok {
 		_ = file.control("fstatfs", func(fd int) error { return unix.Fstatfs(fd, &stat) }) // the type stays 0

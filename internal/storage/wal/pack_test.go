@@ -122,6 +122,28 @@ func TestPacks(t *testing.T) {
 	}
 }
 
+// btrfs is a file system whose new files claim to be on Btrfs.
+type btrfs struct{ vfs.FS }
+
+type btrfsFile struct{ vfs.File }
+
+func (btrfsFile) Kind() vfs.Kind { return vfs.Btrfs }
+
+func (b btrfs) Create(name string) (vfs.File, error) {
+	file, err := b.FS.Create(name)
+	return btrfsFile{file}, err
+}
+
+func TestPackBytesWithoutPreallocation(t *testing.T) {
+	log := mustOpen(t, btrfs{simdisk.New(1)}, packOptions())
+	for index := uint64(1); index <= 5; index++ {
+		must(t, log.Append(Batch{Entries: span(index, index, 1, packedBytes)}))
+		if got, want := uint64(log.Stats().PackBytes), index*2*pageBytes; got != want {
+			t.Fatalf("the packs of %d entries take %d bytes, want %d", index, got, want)
+		}
+	}
+}
+
 func TestInvalidBulkIsIgnored(t *testing.T) {
 	for _, bulk := range []struct{ off, length int }{
 		{-1, pageBytes}, {0, -pageBytes}, {0, 100}, {101, 2 * pageBytes}, {math.MaxInt, pageBytes},

@@ -31,7 +31,8 @@ type packer struct {
 	end          int64       // end of the payloads, including the pending ones
 	writtenEnd   int64       // end of the payloads in the file
 	syncedEnd    int64       // end of the durable payloads
-	allocatedEnd int64
+	allocatedEnd int64       // stays 0 unless it preallocates
+	preallocates bool
 	pending      [][]byte
 	wantsCache   bool // Options.CacheBulk holds for a pending payload
 }
@@ -146,9 +147,12 @@ func (l *Log) makePackRoom(n int64) error {
 		return fmt.Errorf("wal: create a pack: %w", err)
 	}
 
-	l.packer = &packer{id: id, file: file, direct: vfs.OpenDirect(file)}
-	if vfs.KindOf(file).CopiesOnWrite() {
-		l.packer.allocatedEnd = math.MaxInt64 // Btrfs would not free the unused end of a preallocation
+	l.packer = &packer{
+		id:     id,
+		file:   file,
+		direct: vfs.OpenDirect(file),
+		// Btrfs would not free the unused end of a preallocation.
+		preallocates: !vfs.KindOf(file).CopiesOnWrite(),
 	}
 	l.mu.Lock()
 	l.packs[id] = new(pack)
@@ -242,7 +246,7 @@ func (l *Log) sealPack() {
 // allocate preallocates disk space for the pending payloads and some more, but not beyond the
 // offset limit in the pack.
 func (p *packer) allocate(limit int64) error {
-	if p.end <= p.allocatedEnd {
+	if !p.preallocates || p.end <= p.allocatedEnd {
 		return nil
 	}
 
