@@ -121,8 +121,9 @@ func (f *flowControl) proposed(now int64, inFlight uint64) {
 		return // a small write takes fewer flushes than a large one
 	}
 	if f.probe == smallProbe && inFlight > SmallBytes {
-		// The small entry is behind large ones of its own client. Try again later.
-		f.small.renew(now, f.small.ns)
+		// A large entry had its turn first, as when all clients copy files. Until the next attempt
+		// the latency is unknown, because the old value may be that of a faster time.
+		f.small = baseLatency{expiresAt: now + int64(minBaseLifetime)}
 		f.probe = noProbe
 	}
 
@@ -154,7 +155,7 @@ func (f *flowControl) applied(now int64, bytes uint64) {
 	took := max(now-f.sample.proposedAt, 1)
 	if f.probe != noProbe {
 		// A larger window does not help a process that is short of CPU.
-		f.endProbe(now, max(took-f.sample.stalledNS, 0))
+		f.endProbe(now, max(took-f.sample.stalledNS, 1))
 		return
 	}
 
@@ -165,8 +166,9 @@ func (f *flowControl) applied(now int64, bytes uint64) {
 	f.small.ns = min(f.small.ns, took)
 	f.resize(now, took)
 
-	// Other clients would wait for the probe, so it must be able to change the target.
-	matters := now >= f.sharedUntil || f.large.ns < largeWriteFlushes*f.small.ns
+	// Other clients would wait for the probe, so it must be able to change their target. It cannot
+	// while the latency of a small entry bounds that.
+	matters := now >= f.sharedUntil || f.sharedWriteLatency() == f.large.ns
 	f.congested = isLarge && took > int64(QueueTime)
 	if f.congested && matters && now >= f.large.expiresAt {
 		f.probe = largeProbe
@@ -222,14 +224,22 @@ func (f *flowControl) noteContention(now int64) {
 // targetLatency returns how many nanoseconds may pass from proposing an entry to applying it.
 func (f *flowControl) targetLatency(now int64) int64 {
 	if now < f.sharedUntil {
-		// Only flushes and round trips justify a longer wait. No window saves time on transfers.
-		return shortestTarget(min(f.large.ns, largeWriteFlushes*f.small.ns))
+		return shortestTarget(f.sharedWriteLatency())
 	}
 
 	// While no other client waits, a slow disk gets a longer queue. The queue holds two writes,
 	// whose flushes then take less than a quarter of the time.
 	queueTime := min(8*f.large.ns, int64(BulkQueueTime))
 	return max(f.large.ns+queueTime, shortestTarget(f.large.ns))
+}
+
+// sharedWriteLatency returns the nanoseconds that a write counts for while other clients wait. Only
+// flushes and round trips justify a longer queue then, since no window saves time on transfers.
+func (f *flowControl) sharedWriteLatency() int64 {
+	if f.small.ns == 0 {
+		return f.large.ns
+	}
+	return min(f.large.ns, largeWriteFlushes*f.small.ns)
 }
 
 // shortestTarget returns the least latency to aim for if each write takes writeNS nanoseconds.

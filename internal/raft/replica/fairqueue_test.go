@@ -369,6 +369,34 @@ func TestSmallBesideLarge(t *testing.T) {
 	}
 }
 
+// TestMixedWriters has two clients that copy files of a few MiB to a disk with slow flushes. Their
+// small entries are queued behind large ones, so none of them may ever be timed alone.
+func TestMixedWriters(t *testing.T) {
+	disk := newSlowDisk(t, 30*time.Millisecond, 100<<20)
+	disk.packLatency = 60 * time.Millisecond
+	disk.skipsCommits = true
+
+	for _, client := range []byte{'g', 'm'} {
+		large := make([]byte, 1<<20)
+		large[0] = client
+		file := append(slices.Repeat([][]byte{large}, 7), []byte{client})
+		disk.fresh = append(disk.fresh, slices.Repeat(file, 4)...)
+	}
+
+	writtenMiB := 0
+	disk.applied = func(entry []byte) {
+		writtenMiB += len(entry) >> 20
+		disk.fresh = append(disk.fresh, entry)
+	}
+	const seconds = 30
+	disk.run(t, seconds*time.Second, func() {})
+
+	// With one entry in each write, the disk would take 10 MiB a second.
+	if rate := writtenMiB / seconds; rate < 50 {
+		t.Errorf("got %d MiB a second, want at least 50", rate)
+	}
+}
+
 func TestWriteLimit(t *testing.T) {
 	var limit writeLimit
 	for _, step := range []struct {
