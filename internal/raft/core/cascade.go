@@ -20,7 +20,8 @@ import (
 // Raft knows nothing of this. It produces a MsgApp for each follower as always, and the leader
 // replaces it by a small order to the follower's upstream, which adds the entries from its own log
 // (see passer). Responses go straight to the leader. To Raft, a cascade is thus a network that may
-// delay, reorder or lose messages. Neither safety nor progress depends on the rules in this file.
+// delay, reorder or lose messages. Safety does not depend on the rules in this file, and progress
+// needs only one: what Raft sends again goes directly (see observe).
 type cascade struct {
 	*member
 	stream *stream
@@ -92,7 +93,8 @@ func (cs *cascade) startTerm() {
 	cs.startPeriod()
 }
 
-// membersChanged ends the chain, which may contain a member that has left.
+// membersChanged ends the chain, which may contain a member that has left. That is rare enough to
+// leave what is in transit to Raft's own repair.
 func (cs *cascade) membersChanged() {
 	cs.setChain(0 /* kept */, nil)
 	cs.pauses = nil
@@ -127,12 +129,6 @@ func (cs *cascade) isWatching() bool { return cs.isLeader() && len(cs.chain) > 0
 // is always missing the last committed entries.
 func (cs *cascade) keepsUp(id uint64) bool {
 	return cs.inVoters(id) && cs.upstream(id) != 0 && !cs.stream.isBehind(cs.peer(id))
-}
-
-// carriesEntriesFor reports whether entries are still on their way to a member through the chain.
-func (cs *cascade) carriesEntriesFor(id uint64) bool {
-	at := cs.position(id)
-	return at > 0 && cs.inTransit(cs.chain[at])
 }
 
 // observe must see each MsgApp before peer.sentIndex is updated for it. Raft goes back after a
@@ -312,15 +308,15 @@ func (cs *cascade) watchSpeed(directRate float64) {
 func (cs *cascade) lastNeeded() int {
 	ids := cs.memberIDs()
 	for at := range ids {
-		if cs.completeQuorum(ids[:at+1]) {
+		if cs.isQuorum(ids[:at+1]) {
 			return at
 		}
 	}
 	return len(ids) - 1
 }
 
-// completeQuorum reports whether this leader and the given followers can commit an entry.
-func (cs *cascade) completeQuorum(followers []uint64) bool {
+// isQuorum reports whether this leader and the given followers can commit an entry.
+func (cs *cascade) isQuorum(followers []uint64) bool {
 	for _, voters := range cs.voters {
 		votes := 0
 		for _, id := range voters {
@@ -353,7 +349,7 @@ func (cs *cascade) plan(candidates []uint64) (best []uint64) {
 func (cs *cascade) extend(chain, candidates []uint64) []uint64 {
 	for {
 		tail := chain[len(chain)-1]
-		needsVoter := !cs.completeQuorum(chain)
+		needsVoter := !cs.isQuorum(chain)
 
 		var next uint64
 		for _, id := range candidates {
@@ -489,8 +485,8 @@ func (cs *cascade) bottleneck() (worst int) {
 	return worst
 }
 
-// demote deals with the member at a position, which has slowed the stream down. A head moves to the
-// end of the chain.
+// demote moves the member at a position, which has slowed the stream down, to the end of the chain.
+// If nothing gets through from one follower to another, it suspends the chain instead.
 func (cs *cascade) demote(at int) {
 	directRate := cs.speed.directRate
 	if at == 0 && cs.speed.hasHelped() {
@@ -501,7 +497,7 @@ func (cs *cascade) demote(at int) {
 		cs.pauseLink(cs.linkTo(at), "it slows the stream down")
 	}
 
-	if at > 0 {
+	if stuck := cs.speed.beatAt-cs.speed.progressAt >= cs.chainTimeout()/2; at > 0 && stuck {
 		cs.suspend(at)
 		return
 	}

@@ -424,8 +424,13 @@ func TestTransferToEndOfChain(t *testing.T) {
 	client := group.startCopy()
 	group.run(8 * time.Second)
 
-	leader := client.leader
-	successor := leader.chain()[3]
+	checkTransfer(t, client.leader, client.leader.chain()[3])
+}
+
+// checkTransfer fails unless a successor takes over from the leader without an election's delay.
+func checkTransfer(t *testing.T, leader, successor *simNode) {
+	t.Helper()
+	group := leader.s
 	if _, err := leader.core.TransferLeader(leader.clock(), successor.id, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -440,6 +445,40 @@ func TestTransferToEndOfChain(t *testing.T) {
 	}
 	if group.leader() != successor || withoutLeader > 50*time.Millisecond {
 		t.Errorf("member %d leads, want %d; no member has led for %v", group.leader().id, successor.id, withoutLeader)
+	}
+}
+
+// TestTransferToStuckMember moves the leadership to a member that its upstream cannot reach.
+func TestTransferToStuckMember(t *testing.T) {
+	group := newWiredSim(t, 1, 3, gigabit)
+	client := group.startCopy()
+	group.run(time.Second)
+
+	chain := client.leader.chain()
+	cutOneWay(chain[0], chain[1])
+	group.run(150 * time.Millisecond)
+	checkTransfer(t, client.leader, chain[1])
+}
+
+// TestPassingDipsKeepTheCascade slows the second hop of five copies down from time to time, as the
+// traffic of another volume would.
+func TestPassingDipsKeepTheCascade(t *testing.T) {
+	group := newWiredSim(t, 1, 5, gigabit)
+	client := group.startCopy()
+	group.run(time.Second)
+
+	for dip := range 5 {
+		chain := client.leader.chain()
+		if len(chain) != 4 {
+			t.Fatalf("before dip %d, the chain has %d members", dip, len(chain))
+		}
+		repair := slowLink(chain[0], chain[1], gigabit/3)
+		group.run(time.Second)
+		repair()
+
+		if got := client.measure(8 * time.Second); got.share < 0.75 {
+			t.Errorf("after dip %d, the stream gets %.2f of the link", dip, got.share)
+		}
 	}
 }
 

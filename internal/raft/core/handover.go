@@ -30,6 +30,7 @@ type handover struct {
 type transfer struct {
 	active   bool
 	resigned bool // skips draining
+	cascaded bool // the successor has got its entries through another follower
 	to       uint64
 	deadline int64
 	note     string // for the successor
@@ -196,8 +197,11 @@ func (h *handover) advance() (failed bool) {
 		return expired
 	}
 
-	// The end of a long chain may need more time for its entries than the successor gets.
-	drained := h.applied == h.lastIndex && !h.cascade.carriesEntriesFor(transfer.to)
+	if h.cascade.upstream(transfer.to) != 0 {
+		transfer.cascaded = true
+	}
+
+	drained := h.applied == h.lastIndex && !h.awaitsDelivery()
 	switch {
 	case drained && h.hasAppliedConf(transfer.to):
 		transfer.deadline = h.now + h.pacing.electionTimeout()
@@ -210,6 +214,13 @@ func (h *handover) advance() (failed bool) {
 		transfer.end()
 	}
 	return false
+}
+
+// awaitsDelivery reports whether the successor has yet to receive entries that were sent through a
+// cascade. That may take longer than it gets for taking over, above all if they must be sent again.
+func (h *handover) awaitsDelivery() bool {
+	peer := h.peer(h.transfer.to)
+	return h.transfer.cascaded && h.isActive(peer) && max(peer.received, peer.acks.index) < h.lastIndex
 }
 
 // hasAppliedConf reports whether a member is known to have applied the last membership change.

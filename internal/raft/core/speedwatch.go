@@ -15,6 +15,8 @@ type speedWatch struct {
 	receivedBytes uint64
 	beatAt        int64
 	sample        meter
+	// progressAt is the last beatAt by which it had received more.
+	progressAt int64
 }
 
 // requiredRate returns the rate, in bytes per second, below which another path may be faster. The
@@ -34,6 +36,9 @@ func (w *speedWatch) update(entries *stream, member *peer) {
 
 	bytes := entries.trim(member.received)
 	w.receivedBytes += bytes
+	if bytes > 0 {
+		w.progressAt = w.beatAt
+	}
 	if w.beatAt-w.sample.startedAt >= entries.chainTimeout() {
 		w.bestRate = max(w.bestRate, w.sample.rate(w.beatAt, w.receivedBytes))
 		w.sample = newMeter(w.beatAt, w.receivedBytes)

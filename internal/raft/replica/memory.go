@@ -111,6 +111,9 @@ func (u *unwritten) try(bytes int, previous uint64) (taken, mayWait bool) {
 
 // setWaiting records the result of core.Core.Waiting.
 func (u *unwritten) setWaiting(bytes, gapIndex uint64) {
+	if bytes > 0 {
+		defer u.released.Signal() // the entries that fill the gap may be waiting for memory
+	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 

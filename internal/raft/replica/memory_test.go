@@ -49,14 +49,17 @@ func TestUnwrittenAdmitsAwaitedEntries(t *testing.T) {
 		const gapIndex = 20
 		follower := &unwritten{pool: memory.NewPool(10), owner: memory.Owner{Group: 1}}
 		follower.acquire(t.Context(), 10, gapIndex+1)
-		follower.setWaiting(10, gapIndex)
+
+		time.AfterFunc(time.Millisecond, func() { follower.setWaiting(10, gapIndex) })
+		if !follower.acquire(t.Context(), 6, gapIndex) {
+			t.Error("the entries for which the others wait have got no memory")
+		}
+		follower.release(6)
 
 		if follower.acquire(t.Context(), 6, gapIndex+2) {
 			t.Error("more early entries have got memory")
 		}
-		if !follower.acquire(t.Context(), 6, gapIndex) {
-			t.Error("the entries for which the others wait have got no memory")
-		}
+		follower.acquire(t.Context(), 6, gapIndex)
 		if follower.acquire(t.Context(), 6, gapIndex) {
 			t.Error("a second message has overdrawn the memory before the first was written")
 		}
