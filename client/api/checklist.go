@@ -24,7 +24,11 @@ var ChecklistCodes = []string{
 // ChecklistItem is a precaution that the cluster lacks, or a setting that would make it faster. It
 // does not affect the verdict.
 type ChecklistItem struct {
-	Code string `json:"code"` // snapshots, backup, notify, drill, zones or delegations
+	// Code is snapshots, backup, notify, drill, zones or delegations. Later releases may add codes.
+	Code string `json:"code"`
+	// Suggestion is set if the item is about speed, and not a precaution. Its code may then recur
+	// for other volumes.
+	Suggestion bool `json:"suggestion,omitzero"`
 	// Text and Remedy say what is missing and what to do, each in one sentence.
 	Text   string `json:"text"`
 	Remedy string `json:"remedy"`
@@ -35,9 +39,6 @@ type ChecklistItem struct {
 	// Dismissed is set if an administrator has asked not to be reminded.
 	Dismissed bool `json:"dismissed,omitzero"`
 }
-
-// IsSuggestion reports whether the item is about speed, and not a precaution.
-func (i *ChecklistItem) IsSuggestion() bool { return i.Code == ChecklistDelegations }
 
 // ChecklistRequest replaces the set of dismissed items.
 type ChecklistRequest struct {

@@ -144,7 +144,7 @@ func printSuggestions(o *options, status *api.Status) {
 	}
 
 	for _, item := range status.Checklist {
-		if item.IsSuggestion() && !item.Dismissed {
+		if item.Suggestion && !item.Dismissed {
 			fmt.Fprintf(o.out, "\nSuggestion: %s\n  To hide this, run `holdfast doctor checklist --dismiss %s`.\n",
 				itemText(&item), item.Code)
 		}
@@ -156,7 +156,7 @@ func printSuggestions(o *options, status *api.Status) {
 func checklistReminder(status *api.Status) string {
 	var codes []string
 	for _, item := range status.Checklist {
-		if !item.Dismissed && !item.IsSuggestion() {
+		if !item.Dismissed && !item.Suggestion {
 			codes = append(codes, item.Code)
 		}
 	}

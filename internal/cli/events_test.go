@@ -38,6 +38,7 @@ func TestStatusSuggests(t *testing.T) {
 		{severity: api.SeverityRisk},
 	} {
 		item := api.ChecklistItem{Code: "delegations", Text: "Gain.", Price: "Waits.", Remedy: "Set it."}
+		item.Suggestion = true
 		item.Dismissed = tt.dismissed
 		status := &api.Status{
 			Verdict:   api.Verdict{Severity: tt.severity},

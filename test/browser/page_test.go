@@ -222,7 +222,8 @@ func TestSuggestion(t *testing.T) {
 			const response = await original(path, options);
 			if (!String(path).includes("/v1/status")) return response;
 			const status = await response.json();
-			status.checklist.push({ code: "delegations", text: "It saves.", price: "It waits.", volumes: ["demo"] });
+			const item = { code: "delegations", suggestion: true, text: "It saves.", price: "It waits." };
+			status.checklist.push({ ...item, volumes: ["demo"] });
 			return Response.json(status);
 		};`, nil)
 

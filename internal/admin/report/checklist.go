@@ -43,7 +43,7 @@ func Checklist(state *cluster.State, status *api.Status) []api.ChecklistItem {
 // delegationsPrice is what the setting old gives up; see docs/explanation/locks.md.
 const delegationsPrice = "The first change of such a file can wait 15 seconds or more if a client that has read it " +
 	"is down. After a failover, it can wait 14 seconds even for a running client, and 25 for one that is down. " +
-	"A client that is cut off can read outdated content."
+	"Rarely, a change waits for 90 seconds. A client that is cut off can read outdated content."
 
 // suggestDelegations returns an item for each volume whose clients mostly reopen unchanged files.
 func suggestDelegations(state *cluster.State, status *api.Status) []api.ChecklistItem {
@@ -61,9 +61,10 @@ func suggestDelegations(state *cluster.State, status *api.Status) []api.Checklis
 		}
 
 		items = append(items, api.ChecklistItem{
-			Code: api.ChecklistDelegations,
-			Text: rereadingText(spec.Name, live.Rereading),
-			Remedy: fmt.Sprintf("If the price is acceptable, run `holdfast volume set %s --delegations %s`.",
+			Code:       api.ChecklistDelegations,
+			Suggestion: true,
+			Text:       rereadingText(spec.Name, live.Rereading),
+			Remedy: fmt.Sprintf("If writers can afford to wait, run `holdfast volume set %s --delegations %s`.",
 				spec.Name, config.DelegationsOld),
 			Price:     delegationsPrice,
 			Volumes:   []string{spec.Name},

@@ -88,7 +88,9 @@ func (a *access) delegatesOld(export uint32) bool {
 // couldDelegateOld reports whether an export has no delegations only because they are off by
 // default. The setting none is a decision, which needs no advice.
 func (a *access) couldDelegateOld(export uint32) bool {
-	return a.spec.Load().Delegations == config.DelegationsAuto && !a.unwritable(export) && !a.auditsOpens(export)
+	readOnly, exists := (*a.readOnly.Load())[export]
+	writable := !readOnly && (exists || export == 0) // 0 stands for a request that may reach any
+	return a.spec.Load().Delegations == config.DelegationsAuto && writable && !a.auditsOpens(export)
 }
 
 // admits reports whether an export admits an address.

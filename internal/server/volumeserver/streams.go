@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// A client's writes form a long stream once they are streamBytes ahead of streamBytesPerSecond,
-// and until they pause for streamPause. Only writes of at least minStreamWriteBytes count, because
-// a database reads its pages again however many it writes.
+// A client's writes form a long stream once they amount to streamBytes more than
+// streamBytesPerSecond would allow, and until they pause for streamPause. Only writes of at least
+// minStreamWriteBytes count, because a database reads its pages again however many it writes.
 const (
 	streamBytes          = 64 << 20
 	streamBytesPerSecond = 16 << 20

@@ -37,7 +37,7 @@ function NextStep({ item }) {
   return html`<${Prose} text=${item.remedy} />`;
 }
 
-const isSuggestion = (item) => item.code === "delegations";
+const isSuggestion = (item) => item.suggestion;
 const isPrecaution = (item) => !isSuggestion(item);
 
 /** Checklist is a section with the items that match, unless they are dismissed. */
