@@ -218,8 +218,8 @@ var probeResult = regexp.MustCompile(`(?:time=|copied, )([0-9.]+)`)
 // probe measures the delays as the server's first machine sees them, and fails if any is shorter
 // than the profile says.
 func (t *turn) probe(ctx context.Context) (Delays, error) {
-	// sample returns the figures that a script prints. If it fails, it adds to err and returns
-	// zeros.
+	// sample returns the first count figures that a script prints. If it fails, it adds to err and
+	// returns zeros.
 	var err error
 	sample := func(machine *lab.Machine, script string, count int) []float64 {
 		out, shellErr := machine.Shell(ctx, script)
@@ -228,15 +228,17 @@ func (t *turn) probe(ctx context.Context) (Delays, error) {
 			value, _ := strconv.ParseFloat(match[1], 64) // 0 fails the comparison below
 			values = append(values, value)
 		}
-		if shellErr != nil || len(values) != count {
+		if shellErr != nil || len(values) < count {
 			err = errors.Join(err, shellErr, fmt.Errorf("measure the delays: unexpected output %q", out))
 			return make([]float64, count)
 		}
-		return values
+		return values[:count]
 	}
 	median := func(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 	ping := func(from, to *lab.Machine) float64 {
-		return median(sample(from, "ping -n -c 41 -i 0.003 "+to.Addr, 41))
+		// With a deadline, ping goes on until it has all its replies. Without one, it waits only
+		// two round trips for the last, which a short pause of the machine exceeds.
+		return median(sample(from, "ping -n -c 41 -i 0.003 -w 30 "+to.Addr, 41))
 	}
 
 	// These describe what probeDisk does.
