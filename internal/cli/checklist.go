@@ -60,6 +60,7 @@ Exit code: 0 even if items are missing, 2 if the command line is wrong, 1 if the
 			items := append([]api.ChecklistItem{}, status.Checklist...) // its JSON is always a list
 			return o.print(items, func() error {
 				printChecklist(o, items)
+				confirmUnlisted(o, dismiss, items)
 				return nil
 			})
 		},
@@ -124,6 +125,17 @@ func printChecklist(o *options, items []api.ChecklistItem) {
 	dismissed = slices.Compact(dismissed) // Several volumes may have the same suggestion.
 	if len(dismissed) > 0 {
 		o.sayf("Missing, but dismissed: %s. To see them again, add --restore.", strings.Join(dismissed, ", "))
+	}
+}
+
+// confirmUnlisted confirms the dismissal of items that are not on the checklist now. Nothing else
+// in the output would show it.
+func confirmUnlisted(o *options, dismissed []string, items []api.ChecklistItem) {
+	for _, code := range dismissed {
+		listed := slices.ContainsFunc(items, func(item api.ChecklistItem) bool { return item.Code == code })
+		if !listed && code != "all" {
+			o.sayf("The item %s does not apply now, and will stay hidden if it does later.", code)
+		}
 	}
 }
 

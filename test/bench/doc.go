@@ -229,7 +229,8 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 
 	options.LinkMegabits = cmp.Or(options.LinkMegabits, p.linkMegabits)
 	if options.LinkMegabits > 0 && (p.between > 0 || p.toClient > 0) {
-		return nil, fmt.Errorf("the profile %s has delays, which cannot be combined with a rate of the links", p)
+		return nil, fmt.Errorf("the profile %s has delays, which cannot be combined with a rate of the links; "+
+			"add -profiles %s", p, gigabit)
 	}
 	for _, server := range chosenServers {
 		if server.inGuests && options.CPUPercent > 0 {

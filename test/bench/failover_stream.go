@@ -25,7 +25,7 @@ type streamLoss struct {
 }
 
 var streamLosses = []streamLoss{
-	{name: "nothing is lost"},
+	{name: "it does not fail"},
 	{name: "it is killed", how: lab.LossKill},
 	{name: "it freezes", how: lab.LossStop},
 	{name: "it is cut off", how: lab.LossLink},

@@ -60,7 +60,7 @@ func run(ctx context.Context) error {
 
 	profiles := flag.String("profiles", allProfiles[0], "`list` of profiles: "+strings.Join(allProfiles, ", "))
 	serversUsage := "`list` of servers, in place of the profile's: " + strings.Join(allServers, ", ") +
-		"\nwith -queue: " + strings.Join(queueServers, ", ")
+		"\nwith -queue or -stream-losses: " + strings.Join(queueServers, ", ")
 	flag.Func("servers", serversUsage, func(list string) error {
 		options.Servers = strings.Split(list, ",")
 		return nil
@@ -81,9 +81,9 @@ func run(ctx context.Context) error {
 	flag.IntVar(&options.Rounds, "rounds", 0,
 		"turns of each server; the tables show medians (default: 3, or 5 with -queue)")
 	flag.IntVar(&options.LinkMegabits, "link", 0,
-		"rate of each machine's link in `Mbit/s`, for a profile without delays or for -queue")
+		"rate of each machine's link in `Mbit/s`, for a profile without delays, -queue or -stream-losses")
 	flag.IntVar(&options.CPUPercent, "cpu", 0,
-		"`percent` of one CPU that each server and each node gets, for a profile or for -queue")
+		"`percent` of one CPU that each server and each node gets, at least 10;\nfor a profile, -queue or -stream-losses")
 	flag.Float64Var(&options.AtLeast, "at-least", 0,
 		"fail if a rate of a profile or of -queue is below this `fraction` of the rate of -against")
 	output := flag.String("o", "text", "`format` of the output: text or json")
@@ -122,6 +122,16 @@ func run(ctx context.Context) error {
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
+	}
+
+	// A benchmark that ignored these flags would print figures for the wrong conditions.
+	hasOwnConditions := storage.FileSystem != "" || *scans > 0 || *agedImage || *failover || *overload || *bySize ||
+		*scaling || *neighbor || *aging > 0
+	if hasOwnConditions && (options.LinkMegabits != 0 || options.CPUPercent != 0) {
+		return errors.New("-link and -cpu apply only to a profile, -queue and -stream-losses")
+	}
+	if (hasOwnConditions || *streamLosses) && options.AtLeast != 0 {
+		return errors.New("-at-least applies only to a profile and -queue")
 	}
 
 	storage.Holdfast = options.Holdfast

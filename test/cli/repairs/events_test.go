@@ -30,6 +30,8 @@ func TestChecklistAndEvents(t *testing.T) {
 		clitest.Mentions(t, onB(cli.ExitUsage, "doctor", "checklist", "--dismiss", "zone"), "zones and delegations")
 		onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "zones")
 		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "backup"), "dismissed: backup, zones.")
+		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "delegations"),
+			"delegations does not apply now")
 
 		onB(cli.ExitOK, "export", "set", "v", "/data", "--snapshots", "daily=7")
 		onB(cli.ExitOK, "drill", "v", "--calm", "10ms")
