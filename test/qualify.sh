@@ -19,14 +19,16 @@ run_qualification_part() {
 
 # compare_speed fails if a workload is clearly slower than with the previous release. The two
 # builds take turns, so the machine's speed cancels out, but other programs should leave it alone.
-# Rates that the CPUs limit vary more than those that the disks or the links limit.
+# Rates that the CPUs limit vary more than those that the disks limit, so they get more rounds. On a
+# shared machine, three rounds of untar gave a ratio of 0.87, and eleven shorter ones gave 1.11.
 compare_speed() {
 	local previous status=0
 	previous=$(sed -n 's/.*Release[0-9]* = "\(.*\)"/\1/p' test/compat/releases.go | tail -1)
 	local against=(-against "$previous" -servers holdfast)
 
-	./dev bench "${against[@]}" -at-least 0.9 -profiles stretched,gigabit -duration 20s || status=1
-	./dev bench "${against[@]}" -at-least 0.85 -queue -cpu 40 || status=1
+	./dev bench "${against[@]}" -at-least 0.9 -profiles stretched -duration 20s -rounds 5 || status=1
+	./dev bench "${against[@]}" -at-least 0.9 -profiles gigabit -duration 4s -rounds 11 || status=1
+	./dev bench "${against[@]}" -at-least 0.85 -queue -cpu 40 -rounds 11 || status=1
 	./dev bench "${against[@]}" -failover -rounds 1 || status=1
 	return $status
 }
