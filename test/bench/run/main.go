@@ -83,7 +83,8 @@ func run(ctx context.Context) error {
 	flag.IntVar(&options.LinkMegabits, "link", 0,
 		"rate of each machine's link in `Mbit/s`, for a profile without delays, -queue or -stream-losses")
 	flag.IntVar(&options.CPUPercent, "cpu", 0,
-		"`percent` of one CPU that each server and each node gets, at least 10;\nfor a profile, -queue or -stream-losses")
+		"`percent` of one CPU that each server and each node gets, at least 10;\n"+
+			"for a profile, -queue or -stream-losses")
 	flag.Float64Var(&options.AtLeast, "at-least", 0,
 		"fail if a rate of a profile or of -queue is below this `fraction` of the rate of -against")
 	output := flag.String("o", "text", "`format` of the output: text or json")
