@@ -36,47 +36,47 @@ nav:
   - Overview: README.md
   - Contents: docs/README.md
   - Start here:
-      - docs/tutorial.md
-      - docs/how-to/migrate-from-knfsd.md
-      - docs/how-to/respond-to-a-failure.md
-      - docs/explanation/how-it-works.md
+      - docs/guide/tutorial.md
+      - docs/migration/migrate-from-knfsd.md
+      - docs/guide/respond-to-a-failure.md
+      - docs/guide/how-it-works.md
   - Build a cluster:
-      - docs/how-to/plan-a-cluster.md
-      - docs/how-to/install.md
+      - docs/guide/plan-a-cluster.md
+      - docs/guide/install.md
       - docs/how-to/form-a-cluster.md
-      - docs/how-to/deploy.md
+      - docs/clouds/deploy.md
       - docs/how-to/use-hard-disks.md
   - Serve files:
-      - docs/how-to/manage-volumes.md
-      - docs/how-to/mount.md
+      - docs/guide/manage-volumes.md
+      - docs/guide/mount.md
       - docs/how-to/mount-on-the-nodes.md
       - docs/how-to/share-a-cluster.md
   - Use it with:
       - docs/how-to/run-virtual-machines.md
-      - docs/how-to/run-in-kubernetes.md
+      - docs/clouds/run-in-kubernetes.md
       - docs/how-to/use-with-containers.md
       - docs/how-to/use-with-podman.md
       - docs/how-to/share-with-samba.md
       - docs/how-to/store-mail.md
   - Run in a cloud:
-      - docs/how-to/move-addresses-in-a-cloud.md
-      - docs/how-to/use-a-load-balancer.md
-      - docs/how-to/serve-a-movable-disk.md
+      - docs/clouds/move-addresses-in-a-cloud.md
+      - docs/clouds/use-a-load-balancer.md
+      - docs/failover-groups/serve-a-movable-disk.md
   - Migrate:
-      - docs/how-to/migrate-an-nfs-server.md
-      - docs/how-to/migrate-from-pacemaker.md
-      - docs/setups/drbd-heartbeat.md
-      - docs/setups/drbd-pacemaker.md
-      - docs/setups/shared-disk.md
-      - docs/setups/cloud-disk.md
-      - docs/setups/nas.md
+      - docs/migration/migrate-an-nfs-server.md
+      - docs/failover-groups/migrate-from-pacemaker.md
+      - docs/failover-groups/drbd-heartbeat.md
+      - docs/failover-groups/drbd-pacemaker.md
+      - docs/failover-groups/shared-disk.md
+      - docs/failover-groups/cloud-disk.md
+      - docs/failover-groups/nas.md
   - Use your own storage:
-      - docs/how-to/use-failover-groups.md
-      - docs/how-to/set-up-fencing.md
+      - docs/failover-groups/use-failover-groups.md
+      - docs/failover-groups/set-up-fencing.md
   - Protect data:
-      - docs/how-to/use-snapshots.md
-      - docs/how-to/restore-a-file.md
-      - docs/how-to/back-up-and-restore.md
+      - docs/guide/use-snapshots.md
+      - docs/guide/restore-a-file.md
+      - docs/guide/back-up-and-restore.md
       - docs/how-to/change-a-backup-key.md
       - docs/how-to/mirror-an-export.md
       - docs/how-to/encrypt-data-at-rest.md
@@ -86,14 +86,14 @@ nav:
       - docs/how-to/keep-an-audit-log.md
       - docs/how-to/administer-remotely.md
   - Operate:
-      - docs/how-to/use-the-web-page.md
-      - docs/how-to/monitor.md
-      - docs/how-to/maintain-a-cluster.md
+      - docs/guide/use-the-web-page.md
+      - docs/guide/monitor.md
+      - docs/guide/maintain-a-cluster.md
       - docs/how-to/run-a-drill.md
   - Replace something:
-      - docs/how-to/get-more-space.md
-      - docs/how-to/replace-a-dead-disk.md
-      - docs/how-to/replace-the-servers.md
+      - docs/guide/get-more-space.md
+      - docs/guide/replace-a-dead-disk.md
+      - docs/guide/replace-the-servers.md
       - docs/how-to/move-to-another-network.md
       - docs/how-to/replace-the-keys.md
   - Fix a problem:
@@ -101,21 +101,21 @@ nav:
       - docs/how-to/recover.md
       - docs/how-to/verify-data.md
   - Understand:
-      - docs/explanation/guarantees.md
-      - docs/explanation/performance.md
-      - docs/explanation/locks.md
-      - docs/explanation/failover-groups.md
-      - docs/explanation/threat-model.md
-      - docs/explanation/reliability.md
+      - docs/reference/guarantees.md
+      - docs/design/performance.md
+      - docs/design/locks.md
+      - docs/failover-groups/how-groups-work.md
+      - docs/design/threat-model.md
+      - docs/design/reliability.md
   - Reference:
       - docs/reference/configuration.md
       - docs/reference/volumes.md
       - docs/reference/exports.md
       - docs/reference/backups-and-mirrors.md
-      - docs/reference/group-resources.md
+      - docs/failover-groups/group-resources.md
       - docs/reference/notifications.md
       - docs/reference/secrets.md
-      - docs/reference/kubernetes.md
+      - docs/clouds/helm-chart.md
       - docs/reference/alerts.md
       - docs/reference/limits.md
       - docs/reference/protocol.md
@@ -126,10 +126,10 @@ nav:
       - CHANGELOG.md
       - Known issues: KNOWN_ISSUES.md
       - docs/reference/releases.md
-      - docs/reference/qualification.md
+      - docs/design/qualification.md
       - SECURITY.md
   - Develop:
       - CONTRIBUTING.md
       - docs/architecture.md
-      - docs/explanation/design.md
-      - docs/reference/formats.md
+      - docs/design/design.md
+      - docs/design/formats.md

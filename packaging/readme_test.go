@@ -34,7 +34,7 @@ func TestReadmeInstallation(t *testing.T) {
 	build, setUp := installationCommands(t, "../README.md", "Install")
 
 	// The guide's first way is the start of the README's, so one run covers both.
-	guideBuild, guideSetUp := installationCommands(t, "../docs/how-to/install.md", "From source")
+	guideBuild, guideSetUp := installationCommands(t, "../docs/guide/install.md", "From source")
 	if guideBuild != build {
 		t.Errorf("the guide builds with %q, want the README's %q", guideBuild, build)
 	}

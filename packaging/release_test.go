@@ -18,7 +18,7 @@ import (
 // emulated lists the packages whose tests also run on arm64, because they read stored formats.
 var emulated = []string{"./test/compat", "./internal/backup/repository"}
 
-// TestRelease builds two releases, and uses their files as docs/how-to/install.md says.
+// TestRelease builds two releases, and uses their files as docs/guide/install.md says.
 func TestRelease(t *testing.T) {
 	newKey(t)
 	checkout := newCheckout(t)
@@ -120,7 +120,7 @@ func (u user) runs(version string) {
 func guide(t *testing.T, section string) string {
 	t.Helper()
 	firstBlock := regexp.MustCompile("(?s)\n## " + section + "\n.*?```sh\n(.*?)```")
-	match := firstBlock.FindStringSubmatch(readText(t, "../docs/how-to/install.md"))
+	match := firstBlock.FindStringSubmatch(readText(t, "../docs/guide/install.md"))
 	if match == nil {
 		t.Fatalf("the guide has no commands under %q", section)
 	}

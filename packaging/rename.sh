@@ -28,17 +28,17 @@ git ls-files -z '*.go' | xargs -0 gofmt -w
 
 sed -i "/^license: /a homepage: $url" packaging/nfpm.yaml cloud/aws/packaging/nfpm.yaml
 echo "home: $url" >>deploy/helm/holdfast/Chart.yaml
-sed -i -e '/^Holdfast has no public host yet/,/^$/d' -e "s#RELEASES#$url/releases#g" docs/how-to/install.md
-sed -i "/^In a checkout, with the Go version/i \`go install $module/cmd/holdfast@latest\` installs only the binary.\n" docs/how-to/install.md
+sed -i -e '/^Holdfast has no public host yet/,/^$/d' -e "s#RELEASES#$url/releases#g" docs/guide/install.md
+sed -i "/^In a checkout, with the Go version/i \`go install $module/cmd/holdfast@latest\` installs only the binary.\n" docs/guide/install.md
 sed -i '/^## The module name$/,/^## /{/^## The module name$/d; /^## /!d}' docs/reference/releases.md
 sed -i "/^Holdfast has no public host yet/,/^\$/c Report it privately on the repository's [Security page]($url/security).\n" SECURITY.md
-sed -i 's/because the repository has no host yet/until a tag has run it/' docs/reference/qualification.md
+sed -i 's/because the repository has no host yet/until a tag has run it/' docs/design/qualification.md
 
 # .github/workflows/release.yml pushes to GitHub's registry, whose names are in lowercase.
 if [[ $module = github.com/* ]]; then
 	registry=ghcr.io/${module#*/}
 	sed -i -e "s#^  registry: \"\"#  registry: \"${registry,,}\"#" -e 's/# Required: the registry/# The registry/' deploy/helm/holdfast/values.yaml
-	sed -i "s#registry.example.com/storage#${registry,,}#g" docs/how-to/run-in-kubernetes.md
+	sed -i "s#registry.example.com/storage#${registry,,}#g" docs/clouds/run-in-kubernetes.md
 else
 	echo "note: set image.registry in deploy/helm/holdfast/values.yaml, and check the links to $url/releases and $url/security"
 fi

@@ -26,7 +26,7 @@ func TestRename(t *testing.T) {
 		"cloud/aws/packaging/nfpm.yaml":   "\nhomepage: https://" + module + "\n",
 		"deploy/helm/holdfast/Chart.yaml": "\nhome: https://" + module + "\n",
 		"SECURITY.md":                     "(https://" + module + "/security)",
-		"docs/how-to/install.md":          "https://" + module + "/releases/latest/download",
+		"docs/guide/install.md":          "https://" + module + "/releases/latest/download",
 		"docs/reference/api.md":           "`" + module + "/client`",
 		"docs/reference/releases.md":      "\n## Making a release\n",
 	} {

@@ -1,6 +1,6 @@
 # The release qualification. `./dev qualify` reads this file.
 
-record=docs/reference/qualification.md
+record=docs/design/qualification.md
 
 # The parts, with the most likely to fail first. Those of test-long follow.
 qualification="simulator endurance standard power-cuts fuzz speed $parts"

@@ -1,6 +1,6 @@
 #cloud-config
 # User data for every machine of a Holdfast cluster, in any cloud. Edit the first three files, and
-# give all machines the same text. See docs/how-to/deploy.md.
+# give all machines the same text. See docs/clouds/deploy.md.
 write_files:
   - path: /etc/holdfast/setup.env
     content: |

@@ -1,6 +1,6 @@
 #cloud-config
 # User data for an AWS Auto Scaling group of one instance, with all state on an EBS volume. Edit the
-# first file. See docs/how-to/deploy.md.
+# first file. See docs/clouds/deploy.md.
 write_files:
   - path: /etc/holdfast/setup.env
     content: |

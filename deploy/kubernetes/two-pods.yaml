@@ -1,4 +1,4 @@
-# A claim, and two pods that write their names into one file. See docs/how-to/run-in-kubernetes.md.
+# A claim, and two pods that write their names into one file. See docs/clouds/run-in-kubernetes.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: shared}

@@ -150,7 +150,7 @@ func (b *book) form(machines []string) error {
 	commands = append(commands,
 		manual.Step{
 			Machine: "a",
-			Command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client " +
+			Command: "holdfast volume add main --address 10.0.0.50/24 --export /data --mode 0777 --client " +
 				"'10.0.0.0/24:rw'",
 		},
 		manual.Step{Machine: "a", Command: "holdfast status"})
@@ -313,26 +313,24 @@ func (i *interrupter) Write(p []byte) (int, error) {
 	return i.out.Write(p)
 }
 
-// follow runs the commands of some pages on new machines.
-func follow(t *testing.T, pages ...string) {
+// follow runs the commands of a page on new machines.
+func follow(t *testing.T, page string) {
 	book := &book{t: t, dir: t.TempDir(), bin: os.Getenv(hubEnv)}
 	defer book.close()
 	book.fresh()
 
-	for _, page := range pages {
-		all, err := manual.Read(filepath.Join(root, page))
-		if err != nil {
-			t.Fatal(err)
+	steps, err := manual.Read(filepath.Join(root, page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range steps {
+		if step.Directive != "" {
+			err = book.direct(step.Directive)
+		} else {
+			err = book.run(&step)
 		}
-		for _, step := range all {
-			if step.Directive != "" {
-				err = book.direct(step.Directive)
-			} else {
-				err = book.run(&step)
-			}
-			if err != nil {
-				t.Fatalf("%v: %v", &step, err)
-			}
+		if err != nil {
+			t.Fatalf("%v: %v", &step, err)
 		}
 	}
 }

@@ -4,6 +4,7 @@ package docs
 
 import (
 	"os"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -12,7 +13,7 @@ import (
 // TestCloudAgents checks the parameters that the manual passes to other clouds' agents against the
 // metadata in the installed agents.
 func TestCloudAgents(t *testing.T) {
-	page := documents(t)["docs/how-to/move-addresses-in-a-cloud.md"]
+	page := documents(t)["docs/clouds/move-addresses-in-a-cloud.md"]
 	uses := regexp.MustCompile(`--agent 'heartbeat:(\S+) ([^']*)'`).FindAllStringSubmatch(page, -1)
 	if len(uses) == 0 {
 		t.Fatal("the page uses no agent, want at least one")
@@ -44,9 +45,10 @@ func TestCloudAgents(t *testing.T) {
 
 func init() { programs = append(programs, "cloud/aws/cmd/holdfast-aws", "test/lab/writer") }
 
-// TestCommands runs the commands of each scenario.
+// TestCommands runs the commands of each page on new machines, so that no page depends on another.
 func TestCommands(t *testing.T) {
-	for _, scenario := range scenarios {
-		t.Run(scenario.name, func(t *testing.T) { follow(t, scenario.pages...) })
+	for _, page := range pagesWithCommands(t) {
+		name := strings.TrimSuffix(path.Base(page), ".md")
+		t.Run(name, func(t *testing.T) { follow(t, page) })
 	}
 }

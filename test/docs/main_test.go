@@ -2,7 +2,7 @@
 
 // Package docs runs the commands in the documentation on machines built from network, mount and UTS
 // namespaces. That needs root. The commands run as printed, including addresses, directories and
-// host names, in the order that scenarios gives. Only the heartbeat is slower.
+// host names. Only the heartbeat is slower.
 //
 // Package manual describes how a page shows commands and their output, and (*book).direct lists
 // the directives.
@@ -69,7 +69,7 @@ func runInNamespaces() error {
 		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
 	}
 	for _, dir := range programs {
-		const release = "-ldflags=-w -X main.version=1.1.0" // the pages show it
+		const release = "-ldflags=-w -X main.version=1.2.0" // the pages show it
 		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", release, "-o", bin))
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,46 +14,6 @@ import (
 )
 
 const root = "../.."
-
-// scenarios lists the pages that contain commands. Each scenario starts on new machines, and each
-// of its pages continues from the state that the previous page left.
-var scenarios = []struct {
-	name  string
-	pages []string
-}{
-	{"tutorial", []string{"docs/tutorial.md"}},
-	{"operations", []string{
-		"docs/how-to/form-a-cluster.md",
-		"docs/how-to/manage-volumes.md",
-		"docs/how-to/mount.md",
-		"docs/how-to/use-snapshots.md",
-		"docs/how-to/share-a-cluster.md",
-		"docs/how-to/keep-an-audit-log.md",
-		"docs/how-to/verify-data.md",
-		"docs/how-to/recover.md",
-		"docs/how-to/maintain-a-cluster.md",
-		"docs/how-to/back-up-and-restore.md",
-		"docs/how-to/run-a-drill.md",
-		"docs/how-to/troubleshoot.md",
-		"docs/how-to/use-a-load-balancer.md",
-		"docs/how-to/monitor.md",
-		"docs/how-to/administer-remotely.md",
-		"docs/reference/data-directory.md",
-		"docs/how-to/secure-exports.md",
-		"docs/how-to/migrate-an-nfs-server.md",
-	}},
-	{"failure", []string{"docs/how-to/respond-to-a-failure.md"}},
-	{"new-servers", []string{"docs/how-to/replace-the-servers.md"}},
-	{"moving", []string{"docs/how-to/move-to-another-network.md"}},
-	{"groups", []string{"docs/how-to/use-failover-groups.md"}},
-	{"disks", []string{"docs/how-to/get-more-space.md", "docs/how-to/replace-a-dead-disk.md"}},
-	{"keys", []string{"docs/how-to/replace-the-keys.md"}},
-	{"mirror", []string{"docs/how-to/mirror-an-export.md"}},
-	{"cloud-addresses", []string{"docs/how-to/move-addresses-in-a-cloud.md"}},
-	{"movable-disk", []string{"docs/how-to/serve-a-movable-disk.md"}},
-	{"cloud-disk", []string{"docs/setups/cloud-disk.md"}},
-	{"nas", []string{"docs/setups/nas.md"}},
-}
 
 // documents returns the text of every Markdown file, keyed by its path from the repository root.
 func documents(t *testing.T) map[string]string {
@@ -80,30 +41,28 @@ func documents(t *testing.T) map[string]string {
 	return all
 }
 
-// TestScenarios checks that the scenarios list exactly the pages that contain commands.
-func TestScenarios(t *testing.T) {
-	listed := map[string]bool{}
-	for _, scenario := range scenarios {
-		for _, page := range scenario.pages {
-			listed[page] = true
-		}
-	}
-
+// pagesWithCommands returns the pages whose commands this package runs, in the order of their names.
+// It leaves out those that name a test in the lab.
+func pagesWithCommands(t *testing.T) []string {
+	t.Helper()
+	var pages []string
 	for page, text := range documents(t) {
-		found, err := manual.Parse(page, text)
+		steps, err := manual.Parse(page, text)
 		if err != nil {
 			t.Error(err)
 		}
-		if len(found) > 0 && !strings.HasPrefix(found[0].Directive, "lab ") {
-			if !listed[page] {
-				t.Errorf("%s has commands but is in no scenario", page)
-			}
-			delete(listed, page)
+		if len(steps) > 0 && !strings.HasPrefix(steps[0].Directive, "lab ") {
+			pages = append(pages, page)
 		}
 	}
+	slices.Sort(pages)
+	return pages
+}
 
-	for page := range listed {
-		t.Errorf("%s is in a scenario but is missing or has no commands", page)
+// TestCommandsParse checks the form of all commands, which only the nightly tests run.
+func TestCommandsParse(t *testing.T) {
+	if len(pagesWithCommands(t)) == 0 {
+		t.Error("found no page with commands, want some")
 	}
 }
 
@@ -157,8 +116,8 @@ func TestLinks(t *testing.T) {
 func TestExamples(t *testing.T) {
 	all := documents(t)
 	for name, page := range map[string]string{
-		"haproxy.cfg": "docs/how-to/use-a-load-balancer.md",
-		"fstab":       "docs/how-to/mount.md",
+		"haproxy.cfg": "docs/clouds/use-a-load-balancer.md",
+		"fstab":       "docs/guide/mount.md",
 	} {
 		text, err := os.ReadFile(filepath.Join(root, "examples", name))
 		if err != nil {

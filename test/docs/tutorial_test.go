@@ -4,4 +4,4 @@ package docs
 
 import "testing"
 
-func TestTutorial(t *testing.T) { follow(t, "docs/tutorial.md") }
+func TestTutorial(t *testing.T) { follow(t, "docs/guide/tutorial.md") }

@@ -143,7 +143,7 @@ func testCompose(c cluster) {
 		umount /mnt; docker compose --progress quiet down --volumes; systemctl stop engine`))
 }
 
-// testGuide follows docs/how-to/run-in-kubernetes.md, including the way out and back in.
+// testGuide follows docs/clouds/run-in-kubernetes.md, including the way out and back in.
 func testGuide(kube cluster) {
 	const start = `sed 's/^      containers:/      nodeSelector: {kind: guest}\n&/' deploy/kubernetes/two-pods.yaml |
 			kubectl apply -f -

@@ -14,9 +14,9 @@ import (
 	"holdfast/test/manual"
 )
 
-const knfsdPage = "../../docs/how-to/migrate-from-knfsd.md"
+const knfsdPage = "../../docs/migration/migrate-from-knfsd.md"
 
-// TestKnfsdPage follows docs/how-to/migrate-from-knfsd.md. A client keeps a file open and locked
+// TestKnfsdPage follows docs/migration/migrate-from-knfsd.md. A client keeps a file open and locked
 // through the switch, its undo, and a second switch.
 func TestKnfsdPage(t *testing.T) {
 	site := newKnfsdSite(t)

@@ -88,7 +88,7 @@ status) read threads </proc/fs/nfsd/threads; [ $threads != 0 ] && echo running |
 esac
 `
 
-// setup runs a page of docs/setups on the machines d1 and d2, which the page calls a and b.
+// setup runs a page of docs/failover-groups on the machines d1 and d2, which the page calls a and b.
 type setup struct {
 	kernelPair
 	page   string            // the path of its file
@@ -105,7 +105,7 @@ func newSetup(t *testing.T, page, hostA, hostB string, programs ...string) *setu
 	pair := newKernelPair(t, append(programs, "rpc.nfsd", "rpcbind", "mount.nfs", "pkill")...)
 	s := &setup{
 		kernelPair: pair,
-		page:       "../../docs/setups/" + page,
+		page:       "../../docs/failover-groups/" + page,
 		hosts:      map[string]string{"d1": hostA, "d2": hostB},
 	}
 	s.changes = pageChanges{"holdfast init", "holdfast init --tick 50ms"} // see kernelPair.form

@@ -14,7 +14,7 @@ import (
 
 // ports maps every file that opens a listening socket to the file that hands the socket to package
 // inbound. "" marks a socket that is closed immediately and only tests whether a port is free. Add
-// any new port to the table in docs/explanation/threat-model.md too.
+// any new port to the table in docs/design/threat-model.md too.
 var ports = map[string]string{
 	"internal/admin/apiserver/server.go": "internal/admin/apiserver/server.go", // the admin socket
 	"internal/cli/demo/cluster.go":       "",

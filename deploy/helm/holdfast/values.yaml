@@ -1,4 +1,4 @@
-# docs/how-to/run-in-kubernetes.md explains the choices.
+# docs/clouds/run-in-kubernetes.md explains the choices.
 
 image:
   # Required: the registry that has the images holdfast and holdfast-csi.
@@ -8,7 +8,7 @@ image:
   pullSecrets: []          # such as [{name: registry}]
 
 # A Secret to use instead of the one that the chart generates. It is required with `external`, and
-# with tools that only render the chart, such as Argo CD. docs/reference/kubernetes.md lists its keys.
+# with tools that only render the chart, such as Argo CD. docs/clouds/helm-chart.md lists its keys.
 existingSecret: ""
 
 # If `nodes` lists the data nodes of an existing cluster, the chart installs only the driver.

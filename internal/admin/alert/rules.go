@@ -129,7 +129,7 @@ var rules = []Rule{
 			return startOrConfirmRemedy(fault.Peer)
 		},
 		Message: "node X was alone before it restarted and is waiting for node Y",
-		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), " +
+		Meaning: "in a [two-node cluster](../failover-groups/set-up-fencing.md#two-machines-without-a-witness), " +
 			"a node that has just started does not know what happened while it was down",
 		Action: "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
 	},
@@ -239,7 +239,7 @@ var rules = []Rule{
 			"them through again. It is still running, or was interrupted",
 		Action: "wait for the command. " +
 			"If it has ended, " +
-			"[finish or undo the switch](../how-to/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
+			"[finish or undo the switch](../migration/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
 	},
 	{
 		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, DetectedByLeader: true,
@@ -301,7 +301,7 @@ var rules = []Rule{
 		Message: "volume V: clients have repeatedly waited for up to N",
 		Meaning: "more than once in the last 20 seconds, requests took 2 seconds or more, queues included. " +
 			"The alert names the scarce resource if there is evidence: CPU, memory, disk or network",
-		Action: "add [that resource](../how-to/monitor.md#find-the-scarce-resource), or limit the clients that " +
+		Action: "add [that resource](../guide/monitor.md#find-the-scarce-resource), or limit the clients that " +
 			"`holdfast top` shows",
 	},
 	{
@@ -361,7 +361,7 @@ var rules = []Rule{
 		Message: "volume V: it has two copies and no witness",
 		Meaning: "the volume stops if either copy is lost",
 		Action: "add a witness, a third node or [fencing " +
-			"devices](../how-to/set-up-fencing.md#two-machines-without-a-witness)",
+			"devices](../failover-groups/set-up-fencing.md#two-machines-without-a-witness)",
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, Fault: api.FaultReturned,
@@ -410,7 +410,7 @@ var rules = []Rule{
 			"used before. The node's other disks are not affected",
 		Action: "check the mount and the kernel log (`dmesg`). The node uses a missing disk as soon as it is " +
 			"mounted. After a failure, run `holdfast node disk add Y` there, " +
-			"or [replace the disk](../how-to/replace-a-dead-disk.md)",
+			"or [replace the disk](../guide/replace-a-dead-disk.md)",
 	},
 	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
@@ -738,7 +738,7 @@ var rules = []Rule{
 			"The alert ends at 88 %",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
 			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names. " +
-			"Or [move the volume to a larger disk](../how-to/get-more-space.md)",
+			"Or [move the volume to a larger disk](../guide/get-more-space.md)",
 	},
 	{
 		Code: codeSizeLimit, Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
@@ -755,19 +755,19 @@ var rules = []Rule{
 		Meaning: "a volume's disk is 80 % full, in bytes or [inodes](volumes.md#inodes), or the volume has used " +
 			"80 % of its `size`. The alert ends at 78 %",
 		Action: "`holdfast explain` says what holds the space. " +
-			"Remove some of it, or [get more space](../how-to/get-more-space.md)",
+			"Remove some of it, or [get more space](../guide/get-more-space.md)",
 	},
 	{
 		Code: api.AlertDiskFilling, Severity: api.SeverityAttention, find: diskFilling, Benign: true,
 		Message: "Y of node X will be full in about N days",
-		Meaning: "at its [recent growth](../how-to/monitor.md#see-when-space-runs-out), a disk or a fast part " +
+		Meaning: "at its [recent growth](../guide/monitor.md#see-when-space-runs-out), a disk or a fast part " +
 			"reaches its reserve within three weeks. The alert ends once that takes more than five",
-		Action: "remove files or snapshots, or [get more space](../how-to/get-more-space.md)",
+		Action: "remove files or snapshots, or [get more space](../guide/get-more-space.md)",
 	},
 	{
 		Code: api.AlertVolumeFilling, Severity: api.SeverityAttention, find: volumeFilling, Benign: true,
 		Message: "volume V: it will reach its size in about N days",
-		Meaning: "at its [recent growth](../how-to/monitor.md#see-when-space-runs-out), the volume reaches its " +
+		Meaning: "at its [recent growth](../guide/monitor.md#see-when-space-runs-out), the volume reaches its " +
 			"`size` within three weeks. The alert ends once that takes more than five",
 		Action: "remove files or snapshots, or run `holdfast volume set VOLUME --size SIZE`",
 	},
@@ -969,7 +969,7 @@ var rules = []Rule{
 		Message:    "notifications cannot be delivered to channel X",
 		Meaning:    "three attempts in a row have failed. They continue, at least every five minutes",
 		Action: "run `holdfast alert test`, which shows the reason for each node, " +
-			"and [correct the channel](../how-to/monitor.md#get-notified-of-alerts)",
+			"and [correct the channel](../guide/monitor.md#get-notified-of-alerts)",
 	},
 	{
 		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,
@@ -1056,7 +1056,7 @@ var rules = []Rule{
 		Meaning: "the server sees them as one machine. While it can reach the first, mounts from the others wait. " +
 			"If it cannot distinguish them, for example behind a shared address, each destroys the other's sessions, " +
 			"opens and locks, and applications get errors",
-		Action: "give each machine a [unique name](../how-to/mount.md#give-each-client-a-unique-name)",
+		Action: "give each machine a [unique name](../guide/mount.md#give-each-client-a-unique-name)",
 	},
 	{
 		Code: "stray-volumes", Severity: api.SeverityAttention, Fault: api.FaultStray, Benign: true,

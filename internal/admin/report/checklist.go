@@ -40,7 +40,7 @@ func Checklist(state *cluster.State, status *api.Status) []api.ChecklistItem {
 	return append(items, suggestDelegations(state, status)...)
 }
 
-// delegationsPrice is what the setting old gives up; see docs/explanation/locks.md.
+// delegationsPrice is what the setting old gives up; see docs/design/locks.md.
 const delegationsPrice = "The first change of such a file can wait 15 seconds or more if a client that has read it " +
 	"is down. After a failover, it can wait 14 seconds even for a running client, and 25 for one that is down. " +
 	"Rarely, a change waits for 90 seconds. A client that is cut off can read outdated content."

@@ -14,7 +14,7 @@ import (
 )
 
 // This code runs as root in a directory owned by the service user, which may be compromised and can
-// change its own files at any time. docs/explanation/threat-model.md describes what such an
+// change its own files at any time. docs/design/threat-model.md describes what such an
 // attacker must not gain. Therefore:
 //
 //   - Records and everything under construction are in one directory that only root can enter.

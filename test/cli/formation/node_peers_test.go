@@ -371,7 +371,7 @@ func crashLeader(f *clitest.Fleet, workload *loadgen.Workload) {
 	f.Await(leader.Name, "", "node", "list")
 }
 
-// TestReplaceTheServers follows docs/how-to/replace-the-servers.md, and kills the leader in each
+// TestReplaceTheServers follows docs/guide/replace-the-servers.md, and kills the leader in each
 // step.
 func TestReplaceTheServers(t *testing.T) {
 	for _, names := range append([]string{"abw", "a"}, tier.Nightly("abc")...) {

@@ -52,7 +52,7 @@ func checkPeakMemory(c *nodetest.Cluster, site string, allowed uint64) {
 
 // plannedMemory returns a figure from the manual, in bytes.
 func plannedMemory(t *testing.T, pattern string) uint64 {
-	page, err := os.ReadFile("../../../docs/how-to/plan-a-cluster.md")
+	page, err := os.ReadFile("../../../docs/guide/plan-a-cluster.md")
 	if err != nil {
 		t.Fatal(err)
 	}
