@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// The types of the configuration and of events. docs/reference/api.md documents their fields.
+// The types of the configuration and of events. The OpenAPI description documents their fields.
 type (
 	Address           = config.Address
 	BackupJob         = config.Backup

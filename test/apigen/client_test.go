@@ -174,7 +174,7 @@ import (
 	%s
 )
 
-// The types of the configuration and of events. docs/reference/api.md documents their fields.
+// The types of the configuration and of events. The OpenAPI description documents their fields.
 type (
 %s
 )

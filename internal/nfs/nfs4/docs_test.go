@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -54,7 +55,7 @@ func TestProtocolPage(t *testing.T) {
 		return
 	}
 	if !*update {
-		t.Errorf("the tables in %s differ from the program's: run this test with -update", path)
+		t.Errorf("the tables in %s differ from the program's: run `./dev generate`", path)
 		return
 	}
 
@@ -63,35 +64,48 @@ func TestProtocolPage(t *testing.T) {
 	}
 }
 
-func operationsTable() string {
-	table := "| number | operation | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
-	for op := uint32(firstOpnum); op <= lastOpnum; op++ {
-		table += fmt.Sprintf("| %d | %s |", op, opTable[op].name)
-		for _, minor := range []uint32{0, 1, 2} {
-			switch info := opOf(op, minor); {
-			case info == &illegalOp:
-				table += " – |"
-			case info.flags&opRefused != 0:
-				table += " no |"
-			default:
-				table += " yes |"
-			}
+// supportTable returns a table with one row for all names that have the same support in each minor
+// version. The function cell describes the support for names[i].
+func supportTable(heading string, names []string, cell func(i int, minor uint32) string) string {
+	var rows []string
+	namesByRow := map[string][]string{}
+	for i, name := range names {
+		row := fmt.Sprintf("| %s | %s | %s |", cell(i, 0), cell(i, 1), cell(i, 2))
+		if namesByRow[row] == nil {
+			rows = append(rows, row)
 		}
-		table += "\n"
+		namesByRow[row] = append(namesByRow[row], name)
+	}
+
+	table := "| 4.0 | 4.1 | 4.2 | " + heading + " |\n| --- | --- | --- | --- |\n"
+	for _, row := range rows {
+		slices.Sort(namesByRow[row])
+		table += row + " " + strings.Join(namesByRow[row], ", ") + " |\n"
 	}
 	return table
 }
 
-func attributesTable() string {
-	table := "| number | attribute | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
-	for number, name := range attributeNames {
-		table += fmt.Sprintf("| %d | %s |", number, name)
-		for _, minor := range []uint32{0, 1, 2} {
-			table += " " + attributeCell(uint(number), minor) + " |"
-		}
-		table += "\n"
+func operationsTable() string {
+	var names []string
+	for op := firstOpnum; op <= lastOpnum; op++ {
+		names = append(names, opTable[op].name)
 	}
-	return table
+
+	return supportTable("operations", names, func(i int, minor uint32) string {
+		switch info := opOf(firstOpnum+uint32(i), minor); {
+		case info == &illegalOp:
+			return "–"
+		case info.flags&opRefused != 0:
+			return "no"
+		}
+		return "yes"
+	})
+}
+
+func attributesTable() string {
+	return supportTable("attributes", attributeNames, func(i int, minor uint32) string {
+		return attributeCell(uint(i), minor)
+	})
 }
 
 // attributeCell says what a client of a minor version can do with an attribute.

@@ -1,4 +1,4 @@
-// Requests to the public API. docs/reference/api.md describes the messages.
+// Requests to the public API. internal/admin/publicapi/openapi.json describes the messages.
 
 import { useEffect, useRef, useState } from "./lib.js";
 
