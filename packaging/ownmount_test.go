@@ -128,7 +128,7 @@ func newOwnMounts(t *testing.T) ownMounts {
 	copyModules(t, debian, "nfsv4")
 	debian.write("/etc/cloud/cloud-init.disabled", nil)
 	debian.write("/root/holdfast.deb", buildPackage(t, "1.1.0").deb)
-	debian.write("/var/tmp/holdfast_1.1.1_"+runtime.GOARCH+".deb", buildPackage(t, "1.1.1").deb)
+	debian.write("/var/tmp/holdfast_1.2.0_"+runtime.GOARCH+".deb", buildPackage(t, "1.2.0").deb)
 	debian.run("dpkg", "--install", "/root/holdfast.deb")
 	debian.program("/usr/local/bin/app", appProgram)
 	debian.write("/etc/systemd/system/app.service", []byte(appService))

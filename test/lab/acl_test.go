@@ -350,7 +350,8 @@ func (c *aclClient) posixACL(flag int) []any {
 	return []any{len(entries), len(entries), entries}
 }
 
-// nfs4ACL returns random ACEs, except for those that docs/how-to/use-acls.md lists as differences.
+// nfs4ACL returns random ACEs. It avoids those that the kernel's server translates differently: the
+// flags f, d or i alone, an empty mask, and the entries that a default ACL copies or keeps.
 func (c *aclClient) nfs4ACL(dir bool) (aces []any) {
 	const (
 		allow, deny = 0, 1
