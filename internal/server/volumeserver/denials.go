@@ -28,12 +28,13 @@ func (a *access) noteDenial(req *volume.Request) {
 // refusedClients explains the recent refusals that are at least minAge old, the latest first.
 func (s *Server) refusedClients(minAge time.Duration) (all []api.RefusedClient) {
 	records := s.access.denials.Records()
-	for _, record := range records {
-		// A client that falls back from NFSv4 to NFSv3 reveals the path that it wants.
+	for newer, record := range records {
+		// A client that falls back from NFSv4 to NFSv3 reveals the path that it wants. An older
+		// refusal says nothing about this attempt, which may have failed for another reason.
 		namesExport := func(other denial.Record) bool {
 			return other.Client == record.Client && other.Kind == volume.DeniedEntry && other.Export != 0
 		}
-		superseded := record.Export == 0 && slices.ContainsFunc(records, namesExport)
+		superseded := record.Export == 0 && slices.ContainsFunc(records[:newer], namesExport)
 
 		refused, stillRefused := record.Explain(s.name, s.access.exports)
 		negotiated := refused.Reason == api.RefusedSecurity && s.usesExport(&record)

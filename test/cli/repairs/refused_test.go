@@ -14,6 +14,31 @@ import (
 	"holdfast/test/nodetest"
 )
 
+// TestLaterRefusal checks that the refusal by one export does not hide a later one whose export is
+// unknown.
+func TestLaterRefusal(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		onA := site.On("a")
+		site.CreateVolume()
+
+		mount := func(path string) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(site.Context(), 3*time.Second)
+			defer cancel()
+			if _, err := site.TryMount(ctx, nfsclient.Config{Export: path, Version: "4.1"}); err == nil {
+				t.Fatalf("the mount of %s: got success, want a refusal", path)
+			}
+		}
+
+		onA(cli.ExitOK, "export", "add", "v", "/other", "--client", "192.0.2.1:rw")
+		mount("/other")
+		onA(cli.ExitOK, "export", "set", "v", "/data", "--client", "192.0.2.1:rw")
+		mount("/data")
+		clitest.Mentions(t, onA(cli.ExitOK, "clients"), "by /other", "whose path it has not sent")
+	})
+}
+
 // TestRefusedClients provokes each refusal, and runs the command that is said to end it.
 func TestRefusedClients(t *testing.T) {
 	for _, version := range []string{"3", "4.1"} {
