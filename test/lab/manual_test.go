@@ -1,4 +1,4 @@
-//go:build setups || switch
+//go:build setups || switch || clients
 
 package lab
 
