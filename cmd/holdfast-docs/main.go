@@ -9,7 +9,7 @@ import (
 	"os"
 
 	"holdfast/internal/cli"
-	"holdfast/internal/cli/manual"
+	"holdfast/internal/cli/manpage"
 )
 
 func main() {
@@ -26,7 +26,7 @@ func main() {
 		os.Exit(2)
 	}
 
-	if err := manual.Write(flag.Arg(0), cli.Command(*version), *version, files); err != nil {
+	if err := manpage.Write(flag.Arg(0), cli.Command(*version), *version, files); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-docs:", err)
 		os.Exit(1)
 	}

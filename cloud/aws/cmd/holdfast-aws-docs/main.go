@@ -6,7 +6,7 @@ import (
 	"os"
 
 	"holdfast/cloud/aws/internal/cli"
-	"holdfast/internal/cli/manual"
+	"holdfast/internal/cli/manpage"
 )
 
 const files = `.SH FILES
@@ -26,7 +26,7 @@ func main() {
 	}
 
 	version, dir := os.Args[1], os.Args[2]
-	if err := manual.Write(dir, cli.Command(version), version, files); err != nil {
+	if err := manpage.Write(dir, cli.Command(version), version, files); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-aws-docs:", err)
 		os.Exit(1)
 	}

@@ -1,5 +1,5 @@
-// Package manual generates manual pages and shell completions from a tree of commands.
-package manual
+// Package manpage generates manual pages and shell completions from a tree of commands.
+package manpage
 
 import (
 	"bytes"

@@ -1,6 +1,6 @@
 //go:build long
 
-package manual
+package manpage
 
 import (
 	"os"
