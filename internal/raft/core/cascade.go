@@ -163,7 +163,7 @@ func (cs *cascade) divert(msg *raftpb.Message) bool {
 	}
 	hop.orderedIndex = last
 
-	details := order{to: msg.To, sums: msg.Context}
+	details := order{to: msg.To, sums: sealedContext(msg)}
 	if msg.Index >= hop.joinedIndex {
 		details.join = hop.join
 		details.acked = peer.acks.index

@@ -643,6 +643,51 @@ func TestSimulationWithCascade(t *testing.T) {
 	}
 }
 
+// TestFaultyMemoryDoesNotSpread lets the head of a chain damage what it passes on. With three
+// copies, the head and its receiver are a majority, which would outvote the leader's good copy.
+func TestFaultyMemoryDoesNotSpread(t *testing.T) {
+	flipBit := func(msg *raftpb.Message) {
+		data := slices.Clone(msg.Entries[0].Data)
+		data[len(data)-1] ^= 1
+		msg.Entries[0].Data = data
+	}
+	tests := []struct {
+		name   string
+		size   int
+		garble func(*raftpb.Message)
+	}{
+		{"a large entry", simMessageBytes, flipBit},
+		{"a small entry", simMessageBytes / 16, flipBit},
+		{"an entry's term", simMessageBytes, func(msg *raftpb.Message) { msg.Entries[0].Term++ }},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			group := newWiredSim(t, 1, 3, gigabit)
+			client := group.startWriter(test.size, 16*simMessageBytes/test.size /* depth */)
+			group.run(2 * time.Second)
+
+			chain := client.leader.chain()
+			if len(chain) != 2 {
+				t.Fatalf("the chain has %d members, want 2", len(chain))
+			}
+			garbled := 0
+			chain[0].garble = func(msg *raftpb.Message) {
+				garbled++
+				test.garble(msg)
+			}
+
+			// The simulation fails if two members apply different entries.
+			group.run(3 * time.Second)
+			client.depth = 0
+			group.settle()
+			if garbled == 0 {
+				t.Error("the head has passed nothing on")
+			}
+			client.leader.checkInSync(t)
+		})
+	}
+}
+
 // TestOrdersAreChecked gives a follower orders and entries that it must ignore.
 func TestOrdersAreChecked(t *testing.T) {
 	group := newWiredSim(t, 1, 3, gigabit)
@@ -672,6 +717,8 @@ func TestOrdersAreChecked(t *testing.T) {
 		msg.From = other.id
 		msg.Index = last
 		msg.Entries = []raftpb.Entry{{Term: term, Index: last + 1}}
+		msg.Context = nil
+		msg.Context = sealedContext(msg)
 	}
 
 	tests := map[string]func(*raftpb.Message){
@@ -685,9 +732,9 @@ func TestOrdersAreChecked(t *testing.T) {
 			msg.RejectHint = other.id
 		},
 		"passed for a later term": func(msg *raftpb.Message) {
+			msg.Term++
 			passed(msg)
 			msg.RejectHint = leader.id
-			msg.Term++
 		},
 	}
 	for name, change := range tests {

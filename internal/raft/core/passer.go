@@ -259,6 +259,10 @@ func (c *Core) stepPassed(msg raftpb.Message) {
 	if c.isBlank() || !c.passer.follows(msg.From, msg.Term) {
 		return
 	}
+	if intact := unseal(&msg); !intact {
+		// The leader takes this for a broken link, and sends the entries itself.
+		return
+	}
 
 	if held := c.passer.hold(&msg); !held {
 		c.stepLate(msg)

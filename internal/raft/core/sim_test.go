@@ -110,6 +110,8 @@ type simNode struct {
 	hangs               bool  // its disk is hung
 	crawls              int64 // maximum duration of each write
 	oldRelease          bool  // it does not know the messages of a cascade
+	// garble, if set, changes each message that the node passes on, as faulty memory would.
+	garble func(*raftpb.Message)
 }
 
 type simEvent struct {
@@ -654,6 +656,10 @@ func (s *sim) send(msg raftpb.Message) {
 	}
 	if msg.Type == transport.MsgPassed {
 		s.stats.passed++
+		if garble := s.byID[msg.From].garble; garble != nil {
+			msg.Entries = slices.Clone(msg.Entries)
+			garble(&msg)
+		}
 	}
 	if msg.Type == raftpb.MsgHeartbeatResp && s.byID[msg.From].oldRelease {
 		msg.Vote = 0

@@ -1,6 +1,9 @@
 package core
 
 import (
+	"encoding/binary"
+	"hash/crc32"
+
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/storage/wal"
@@ -80,4 +83,45 @@ func (cs *checksums) learn(msg *raftpb.Message) {
 		cs.Sums = append(cs.Sums, wal.Sum{Data: data, CRC: sum})
 		context = rest
 	}
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// digest returns a checksum of all that a follower takes from a MsgApp. It reads the data of an
+// entry only if cs does not have its checksum.
+func (cs *checksums) digest(msg *raftpb.Message) uint32 {
+	var fields []byte
+	for _, field := range [...]uint64{msg.Term, msg.LogTerm, msg.Index, msg.Commit, msg.Vote} {
+		fields = binary.BigEndian.AppendUint64(fields, field)
+	}
+	fields = append(fields, msg.Context...)
+
+	for i := range msg.Entries {
+		entry := &msg.Entries[i]
+		fields = binary.BigEndian.AppendUint64(fields, entry.Term)
+		fields = append(fields, byte(entry.Type))
+		fields = appendSum(fields, cs.Sum(entry.Data))
+	}
+	return crc32.Checksum(fields, castagnoli)
+}
+
+// sealedContext returns the context with which a MsgApp travels through a cascade: its digest, and
+// then its own context.
+//
+// TLS protects each hop, but not the memory of the follower between two hops. Without the digest,
+// faulty memory there would damage a majority of the copies in the same way.
+func sealedContext(msg *raftpb.Message) []byte {
+	var known checksums
+	known.learn(msg)
+	return append(appendSum(nil, known.digest(msg)), msg.Context...)
+}
+
+// unseal takes the digest out of the context of a message that has come through a cascade, and
+// reports whether the message is still the one that the leader has sealed.
+func unseal(msg *raftpb.Message) (intact bool) {
+	want, context, ok := cutSum(msg.Context)
+	msg.Context = context
+
+	var unknown checksums // so that all data is read
+	return ok && unknown.digest(msg) == want
 }

@@ -471,7 +471,7 @@ func (l *Log) encode(content frame, length int64) {
 		desc := descriptor{
 			term:      entry.Term,
 			length:    uint32(len(entry.Data)),
-			checksum:  content.sums.sum(entry.Data),
+			checksum:  content.sums.Sum(entry.Data),
 			kind:      entry.Type,
 			bulkPages: content.bulks.of(entry.Index).pages,
 		}

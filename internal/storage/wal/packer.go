@@ -72,7 +72,7 @@ func (l *Log) packEntries(content *frame) error {
 			pack:        active.id,
 			packOffset:  uint32(active.end),
 			entryOffset: uint32(start),
-			checksum:    content.sums.sum(entry.Data),
+			checksum:    content.sums.Sum(entry.Data),
 		}
 		active.pending = append(active.pending, entry.Data[start:start+size])
 		active.end += int64(size)

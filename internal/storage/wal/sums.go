@@ -24,8 +24,8 @@ func (s Sums) Of(data []byte) (crc uint32, ok bool) {
 	return 0, false
 }
 
-// sum returns the checksum of data, and computes it if it is not known.
-func (s Sums) sum(data []byte) uint32 {
+// Sum returns the checksum of data, and computes it if it is not known.
+func (s Sums) Sum(data []byte) uint32 {
 	if crc, ok := s.Of(data); ok {
 		return crc
 	}
