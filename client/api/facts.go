@@ -141,6 +141,9 @@ const (
 	// FaultLockers means that rpcbind directs NFSv3 lock requests or client restart notifications
 	// to the machine's own services. Detail says which.
 	FaultLockers FaultKind = "v3-locks-elsewhere"
+	// FaultKeysExposed means that the clients of the kernel's NFS server can read the node's keys.
+	// Detail lists the exports through which they can.
+	FaultKeysExposed FaultKind = "keys-exposed"
 
 	// The following faults are between two nodes, Node and Peer.
 

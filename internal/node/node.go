@@ -36,6 +36,7 @@ import (
 	"holdfast/internal/failover/groupcontrol"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/failover/paircontrol"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
@@ -49,6 +50,7 @@ import (
 	"holdfast/internal/node/disk"
 	"holdfast/internal/node/diskadmin"
 	"holdfast/internal/node/disklist"
+	"holdfast/internal/node/exposure"
 	"holdfast/internal/node/gatekeeper"
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/housekeeping"
@@ -127,6 +129,7 @@ type Node struct {
 	shutdown        *shutdownview.Viewer
 	alerts          *alerting.Service
 	abandoned       *abandoned.Watcher
+	exposure        *exposure.Watcher
 	newAddresses    *readdress.Finder
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
@@ -203,6 +206,8 @@ type Tuning struct {
 	Sys string
 	// Resources replaces resources.OS, for a node that shares its process with others.
 	Resources func() resources.Sample
+	// Exposing replaces knfsd.Exposing for the node's data directory.
+	Exposing func() []string
 	// Kill makes the node fail with the error that it receives.
 	Kill <-chan error
 	// Exit stands in for the end of a failed node's process. It must disconnect the node and set
@@ -601,6 +606,7 @@ func (n *Node) assembleAdministration() {
 		Log:       n.log,
 	})
 	n.abandoned = abandoned.New(abandoned.Config{Name: n.id.Name, State: n.state, Dialer: n.dialer, Log: n.log})
+	n.exposure = exposure.New(n.id.Name, n.exposingExports)
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)
 	n.login = login.New(n.vault.ClusterKey, n.state)
 	n.newAddresses = readdress.New(readdress.Config{
@@ -793,6 +799,7 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { n.alerts.RecordDeliveries(n.ctx) })
 	n.work.Go(n.watchFile)
 	n.work.Go(func() { n.abandoned.Run(n.ctx) })
+	n.work.Go(func() { n.exposure.Run(n.ctx) })
 	n.work.Go(func() { n.jobReadiness.Run(n.ctx) })
 	n.work.Go(func() { n.newAddresses.Run(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
@@ -1037,6 +1044,14 @@ func (n *Node) resources() resources.Sample {
 		return n.tuning.Resources()
 	}
 	return resources.OS()
+}
+
+// exposingExports returns the exports of the kernel's NFS server that give away the node's keys.
+func (n *Node) exposingExports() []string {
+	if n.tuning.Exposing != nil {
+		return n.tuning.Exposing()
+	}
+	return knfsd.Exposing(n.local.Data, uint32(os.Geteuid()))
 }
 
 // maxConns returns how many clients may be connected to a volume on this node.

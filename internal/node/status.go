@@ -54,6 +54,7 @@ func (n *Node) newCollector() *nodestatus.Collector {
 		Asker:        n.asker,
 		NewAddresses: n.newAddresses,
 		Abandoned:    n.abandoned,
+		Exposure:     n.exposure,
 		Disks:        n.disks,
 		Replicas:     n.replicas,
 		GroupVolumes: n.groupVolumes,

@@ -396,4 +396,11 @@ func TestInitBesideKnfsd(t *testing.T) {
 		}
 	}
 	server.sh(init + "/run/elsewhere")
+
+	// The server may also start to export the file system of a node that exists. An installed node
+	// has to notice that without being root.
+	server.sh(`pkill -x holdfast; while pgrep -x -r D,R,S holdfast >/dev/null; do sleep .2; done
+chown -R 749:749 /srv/node
+setpriv --reuid 749 --regid 749 --clear-groups $H serve >/run/log 2>&1 &
+until holdfast status | grep "lets its clients read the cluster's keys"; do sleep .5; done`)
 }

@@ -193,6 +193,9 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning := options.Tuning
 	tuning.Sys = n.Dir + "-sys" // The disks of the machine that runs the test must not matter.
 	tuning.Resources = n.Resources.sample
+	if tuning.Exposing == nil {
+		tuning.Exposing = func() []string { return nil } // nor must its NFS server
+	}
 	if options.Tmpfs == "" {
 		tuning.FS = lightBallast{datadir.OS()}
 		tuning.ClusterSegmentBytes = cmp.Or(tuning.ClusterSegmentBytes, smallClusterSegments)

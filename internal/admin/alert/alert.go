@@ -14,7 +14,7 @@
 // To add an alert, have the code that detects the condition record it in the status (a new kind of
 // api.Fault reaches this package without further code). Then add a rule to the list, which is
 // ordered worst first, and an example to the test. `go test ./internal/admin/alert -update`
-// regenerates the table in docs/reference/alerts.md.
+// regenerates the sections of docs/reference/alerts.md.
 package alert
 
 import (
@@ -48,8 +48,8 @@ type Rule struct {
 	// Benign is set if the verdict may still call the volumes safe and served while this alert is
 	// raised. It defaults to false so that a new rule errs on the side of caution.
 	Benign bool
-	// Message, Meaning and Action form the rule's row in the administrator's table. Message is a
-	// substring of the alert's text, with placeholders such as X and N for names and numbers.
+	// Message, Meaning and Action form the rule's section in the manual. Message is a substring
+	// of the alert's text, with placeholders such as X and N for names and numbers.
 	Message, Meaning, Action string
 
 	// Fault is set if each fault of that kind, of a volume or a node, raises an alert. Text and

@@ -530,6 +530,23 @@ var rules = []Rule{
 		Action: "spread the volumes over more nodes, or merge some of them into one volume with several exports",
 	},
 	{
+		Code: "keys-exposed", Severity: api.SeverityAttention, Fault: api.FaultKeysExposed,
+		Text: "the kernel's NFS server on node $node lets its clients read the cluster's keys",
+		Remedy: func(_ string, fault *api.Fault) remedy {
+			return join(
+				other("Turn that server off or move the data directory to a file system of its own", fault.Node),
+				run(", then run ", holdfast("cert", "rotate")).when(api.IfWanted),
+			)
+		},
+		Detail:  "That server exports $detail from the file system that has the node's data directory",
+		Message: "the kernel's NFS server on node X lets its clients read the cluster's keys",
+		Meaning: "that server exports a part of the file system that has the node's data directory. Its clients " +
+			"can leave the export, read the keys, and act as the cluster's administrators",
+		Action: "turn that server off permanently, or " +
+			"[move the data directory](../migration/migrate-an-nfs-server.md#protect-the-clusters-keys). " +
+			"Then [replace the keys](../how-to/replace-the-keys.md), unless you trust all of its clients",
+	},
+	{
 		Code: "v3-locks-elsewhere", Severity: api.SeverityAttention, Fault: api.FaultLockers,
 		Text: "the kernel of node $node runs its own copy of $detail for NFSv3, which breaks NFSv3 locking",
 		Remedy: func(_ string, fault *api.Fault) remedy {

@@ -1,5 +1,5 @@
 // Package knfsd examines the kernel's NFS server on this machine, so that a volume can take over
-// its mounted clients. It needs root.
+// its mounted clients. It needs root, except for Exposing.
 //
 // Ask learns from the running server how it identifies files. The server builds a handle from a
 // prefix for the export and the file system's own handle, so an Identity can tell the handle of any
@@ -37,7 +37,14 @@ func parseNumber(text string) uint64 {
 }
 
 // Running reports whether the server has threads.
-func Running() bool { return parseNumber(read(nfsdDir+"threads")) > 0 }
+func Running() bool {
+	threads := read(nfsdDir + "threads")
+	if threads == "" {
+		// Only root can read that file, but any user can read the statistics.
+		return hasCounted("th", 0 /* column */)
+	}
+	return parseNumber(threads) > 0
+}
 
 // InGrace reports whether the server lets the clients of an NFS version, such as "3" or "4.1",
 // reclaim their locks. Each protocol skips its grace period if it knows of no clients.

@@ -34,6 +34,7 @@ func (c *Collector) faults(state *cluster.State) []api.Fault {
 		c.addressFaults(),
 		c.cfg.NewAddresses.Faults(),
 		c.lockerFaults(),
+		c.cfg.Exposure.Faults(),
 		c.cfg.Pair.Faults(state),
 		c.cfg.GroupVolumes.Faults(c.cfg.Identity.Name),
 		c.settingFaults(state),

@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/node/alerting"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/disk"
+	"holdfast/internal/node/exposure"
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/readdress"
 	"holdfast/internal/node/replicas"
@@ -56,6 +57,7 @@ type Config struct {
 	Asker        *report.Asker
 	NewAddresses *readdress.Finder
 	Abandoned    *abandoned.Watcher
+	Exposure     *exposure.Watcher
 
 	Disks        *disk.Set
 	Replicas     *replicas.Manager

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node"
 	"holdfast/internal/storage/vfs"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -114,6 +116,25 @@ func TestAlertsOnRemovedNode(t *testing.T) {
 
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: removed.Name}})
 		c.ExpectAlert(removed, "node-removed")
+	})
+}
+
+func TestAlertsOnExposedKeys(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var exported atomic.Bool
+		exposing := func() []string {
+			if exported.Load() {
+				return []string{"/srv"}
+			}
+			return nil
+		}
+		c := nodetest.New(t, nodetest.Options{Tuning: node.Tuning{Exposing: exposing}})
+
+		exported.Store(true)
+		c.ExpectAlert(c.Nodes[0], "keys-exposed", "holdfast cert rotate")
+
+		exported.Store(false)
+		c.AwaitStatus(c.Nodes[0], func(s *api.Status) bool { return len(s.Alerts) == 0 })
 	})
 }
 
