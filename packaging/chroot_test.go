@@ -156,7 +156,7 @@ func (c *chroot) has(name string, want bool) {
 // devPackage runs `./dev package` and returns its output.
 func devPackage(version, dist string) (string, error) {
 	cmd := exec.Command("../dev", "package", version, runtime.GOARCH)
-	cmd.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=1") // TestAWSPackage builds that one
+	cmd.Env = append(os.Environ(), "DIST="+dist)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

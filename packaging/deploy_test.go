@@ -252,12 +252,12 @@ func (s *site) healthy(members ...string) *api.Status {
 // with its data disk and then without.
 func TestCloudInit(t *testing.T) {
 	site := newSite(t)
-	deb := buildPackage(t, "1.1.0").deb
+	deb := buildPackage(t, "1.2.0").deb
 	site.debian.write("/root/holdfast.deb", deb)
 
 	packageURL := fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb))
 	userData := strings.NewReplacer(
-		"https://example.com/holdfast_1.1.0_amd64.deb#SHA256", packageURL,
+		"https://example.com/holdfast_1.2.0_amd64.deb#SHA256", packageURL,
 		"FORM='", "FORM='"+slowTiming+" ",
 		"DISK=''", "DISK=/dev/ubdb",
 		"ENCRYPTED=no", "ENCRYPTED=yes",

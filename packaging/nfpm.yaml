@@ -60,6 +60,7 @@ contents:
   - {src: packaging/copyright, dst: /usr/share/doc/holdfast/copyright, packager: deb, file_info: {mode: 0644}}
   - {src: changelog.gz, dst: /usr/share/doc/holdfast/changelog.gz, packager: deb, file_info: {mode: 0644}}
   - {src: CHANGELOG.md, dst: /usr/share/doc/holdfast/NEWS.md, file_info: {mode: 0644}}
+  - {src: manual, dst: /usr/share/doc/holdfast/manual, type: tree}
   - {src: examples/*, dst: /usr/share/doc/holdfast/examples/, file_info: {mode: 0644}}
   - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/holdfast, packager: deb, file_info: {mode: 0644}}
   - {src: man/*, dst: /usr/share/man/man8/, file_info: {mode: 0644}}

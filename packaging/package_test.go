@@ -250,8 +250,8 @@ func (c *chroot) since(before map[string]bool) []string {
 func TestAWSPackage(t *testing.T) {
 	debian := newChroot(t)
 	dist := t.TempDir()
-	build := exec.Command("../dev", "package", "1.0.0", runtime.GOARCH)
-	build.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=")
+	build := exec.Command("../dev", "package", "-aws", "1.0.0", runtime.GOARCH)
+	build.Env = append(os.Environ(), "DIST="+dist)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("./dev package: %v\n%s", err, out)
 	}

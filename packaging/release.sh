@@ -32,7 +32,7 @@ release() {
 	sign --detach-sign <<<"" >/dev/null # a wrong passphrase should not cost a build
 
 	# Debian and RPM sort 1.2.3~rc1 before 1.2.3, but GitHub renames files that have a tilde.
-	DIST=$out WITHOUT_AWS="" package "${version/-/\~}" "${architectures[@]}"
+	DIST=$out package -aws "${version/-/\~}" "${architectures[@]}"
 	for file in "$out"/*~*; do
 		[ ! -e "$file" ] || mv "$file" "${file%~*}-${file##*~}"
 	done

@@ -17,7 +17,8 @@ sed -i -e '/^  rename /,+1d' -e '/^rename) /d' -e 's|; ./dev rename$||' dev
 
 # An import path is quoted, and continues with a directory of Go code. Other names that start with
 # "holdfast/", such as those of the protocols between nodes, must not change.
-directories=$(git ls-files '*.go' | cut -d/ -f1 | sort -u | paste -sd'|')
+directories=$(git ls-files '*/*.go' | cut -d/ -f1 | sort -u | paste -sd'|')
+git ls-files -z '*.go' | xargs -0 sed -i -E "s#^\t\"holdfast\"\$#\t\"$module\"#" # the top package
 git ls-files -z '*.go' '*.md' | xargs -0 sed -i -E "s#([\"\`])holdfast/($directories)\b#\1$module/\2#g"
 sed -i "s#Module.Path == \"holdfast\"#Module.Path == \"$module\"#" test/policy/types_test.go
 for file in $(git ls-files '*go.mod') client/client_test.go; do

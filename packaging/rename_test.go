@@ -54,7 +54,7 @@ func TestRename(t *testing.T) {
 		done
 		go test -vet off ./test/policy ./test/apigen ./client
 		go test -vet off ./test/docs -run '^Test(Links|NamedTests)$'
-		DIST=dist WITHOUT_AWS=1 ./dev package 1.0.0`)
+		DIST=dist ./dev package 1.0.0`)
 
 	out := shell(t, dir, `dpkg-deb --field dist/*.deb Homepage
 		dpkg-deb --extract dist/*.deb dist

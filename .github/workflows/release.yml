@@ -56,6 +56,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           version=${GITHUB_REF_NAME#v}
+          grep -qxF "const Release = \"${version/-/\~}\"" holdfast.go || { echo "holdfast.go does not name release $version; set it, and tag again" >&2; exit 1; }
           awk -v version="$version" '/^## / { found = $2 == version; next } found' CHANGELOG.md >/tmp/notes.md
           [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $version'; add it, and tag again" >&2; exit 1; }
           sed -i "s#](docs/#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/#g" /tmp/notes.md

@@ -6,5 +6,5 @@ holdfast:
     w: {ansible_host: 10.0.0.19, holdfast_zone: rack3, holdfast_witness: true}
   vars:
     holdfast_cluster: office
-    holdfast_packages: [../../dist/holdfast_1.1.0_amd64.deb] # from `./dev package 1.1.0`
+    holdfast_packages: [../../dist/holdfast_1.2.0_amd64.deb] # from `./dev package`
     holdfast_cluster_file: cluster.yaml

@@ -5,7 +5,7 @@ write_files:
   - path: /etc/holdfast/setup.env
     content: |
       # The packages to install (.deb or .rpm), each as URL#SHA256. s3:// URLs need the AWS CLI.
-      PACKAGES='https://example.com/holdfast_1.1.0_amd64.deb#SHA256'
+      PACKAGES='https://example.com/holdfast_1.2.0_amd64.deb#SHA256'
       # The arguments of `holdfast node form`, with every machine of the cluster.
       FORM='--cluster office a=10.0.0.11,zone=one b=10.0.0.12,zone=two c=10.0.0.13,zone=three'
       # A command that prints the secret. Prefer your cloud's secret store: any program on the

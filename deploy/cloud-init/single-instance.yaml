@@ -5,7 +5,7 @@ write_files:
   - path: /etc/holdfast/setup.env
     content: |
       # The packages to install (.deb or .rpm), each as URL#SHA256. s3:// URLs need the AWS CLI.
-      PACKAGES='s3://BUCKET/holdfast_1.1.0_amd64.deb#SHA256 s3://BUCKET/holdfast-aws_1.1.0_amd64.deb#SHA256'
+      PACKAGES='s3://BUCKET/holdfast_1.2.0_amd64.deb#SHA256 s3://BUCKET/holdfast-aws_1.2.0_amd64.deb#SHA256'
       # The arguments of `holdfast-aws boot`.
       BOOT='--volume-tag Name=nfs --format --client 10.0.0.0/16:rw --route 172.16.0.1'
       # yes declares that the cloud encrypts the data disk, which a node cannot see.

@@ -69,8 +69,7 @@ func runInNamespaces() error {
 		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
 	}
 	for _, dir := range programs {
-		const release = "-ldflags=-w -X main.version=1.2.0" // the pages show it
-		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", release, "-o", bin))
+		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", "-ldflags=-w", "-o", bin))
 	}
 	if err != nil {
 		return err

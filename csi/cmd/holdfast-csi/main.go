@@ -7,11 +7,12 @@ import (
 	"os/signal"
 	"syscall"
 
+	"holdfast"
 	"holdfast/csi/internal/cli"
 )
 
-// version is set by release builds with -ldflags "-X main.version=...".
-var version = "dev"
+// version can be replaced with -ldflags "-X main.version=...", as `./dev package VERSION` does.
+var version = holdfast.Release
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)

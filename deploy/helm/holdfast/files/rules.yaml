@@ -1,5 +1,5 @@
 # Alerting rules for a Prometheus that scrapes all nodes in the job "holdfast".
-# docs/guide/monitor.md explains the expressions.
+# docs/how-to/collect-metrics.md explains the expressions.
 groups:
   - name: holdfast
     rules:
