@@ -1,22 +1,26 @@
-// Command holdfast-docs writes the manual pages and shell completions for holdfast. They are
-// generated from the commands themselves, so they match the binary. It is a separate program
-// because a manual page formatter does not belong in a file server.
+// Command holdfast-docs writes the man pages, the shell completions and the HTML manual of a
+// package. They are generated from the program's own commands and pages, so they match the binary.
+// It is a separate program because a formatter of man pages does not belong in a file server.
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"os"
+	"path/filepath"
 
+	"holdfast"
+	"holdfast/internal/admin/manual"
 	"holdfast/internal/cli"
 	"holdfast/internal/cli/manpage"
 )
 
 func main() {
-	version := flag.String("version", "dev", "version to show in the pages")
+	version := flag.String("version", holdfast.Release, "version to show in the pages")
 	flag.Usage = func() {
 		fmt.Fprintln(flag.CommandLine.Output(),
-			"usage: holdfast-docs [-version V] DIR\n\nWrites DIR/man/*.8 and DIR/completions/*. "+
+			"usage: holdfast-docs [-version V] DIR\n\nWrites DIR/man, DIR/completions and DIR/manual. "+
 				"If set, SOURCE_DATE_EPOCH is the date of the pages.")
 		flag.PrintDefaults()
 	}
@@ -26,7 +30,10 @@ func main() {
 		os.Exit(2)
 	}
 
-	if err := manpage.Write(flag.Arg(0), cli.Command(*version), *version, files); err != nil {
+	dir := flag.Arg(0)
+	manErr := manpage.Write(dir, cli.Command(*version), *version, files)
+	htmlErr := manual.Write(filepath.Join(dir, "manual"))
+	if err := errors.Join(manErr, htmlErr); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-docs:", err)
 		os.Exit(1)
 	}
@@ -48,5 +55,8 @@ Settings for this machine: the data directory, ports, the load balancers trusted
 .TP
 \fI/etc/holdfast/holdfast.env\fP
 Environment and extra arguments for holdfast.service.
+.TP
+\fI/usr/share/doc/holdfast/manual/index.html\fP
+The manual. In a terminal, \fBholdfast help index\fP shows it.
 
 `

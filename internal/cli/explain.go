@@ -156,6 +156,7 @@ func printAlerts(o *options, alerts []api.Alert) {
 			fmt.Fprintln(o.out, "    "+a.Detail)
 		}
 	}
+	printAlertLinks(o, alerts)
 }
 
 // successorText describes whether a node could take over a volume, given the reasons against it,

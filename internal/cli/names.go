@@ -103,6 +103,7 @@ var guesses = []guess{
 	{tried: []string{"node maintenance start"}, meant: []string{"node maintenance on"}},
 	{tried: []string{"node maintenance stop", "node maintenance end"}, meant: []string{"node maintenance off"}},
 
+	{tried: []string{"manual", "man", "doc", "docs", "guide"}, meant: []string{"help index"}},
 	{tried: []string{"health", "cluster", "info", "alert status"}, meant: []string{"status"}},
 	{
 		tried: []string{"df", "du", "space", "usage", "capacity", "volume df", "volume usage", "export usage"},

@@ -22,6 +22,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/manual"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 )
@@ -201,6 +202,8 @@ func execute(ctx context.Context, o *options, args []string) int {
 		helpCommand, _, _ := root.Find([]string{"help"})
 		_, unmatched, _ := root.Find(helpCommand.Flags().Args())
 		switch {
+		case len(unmatched) == 1 && cmd == root && namesManual(unmatched[0]): // holdfast help PAGE
+			unknown = printManual(o, manual.Link(unmatched[0]))
 		case len(unmatched) > 0 && cmd.HasSubCommands(): // holdfast help UNKNOWN
 			unknown = unknownCommand(cmd, unmatched)
 		case onlyGroups(cmd) && cmd.Flags().NArg() > 0: // holdfast UNKNOWN --help
@@ -368,6 +371,7 @@ func finish(command *cobra.Command) {
 	addSynonyms(command)
 	command.Flags().SortFlags = false
 	command.Long = fill(command.Long, helpWidth)
+	addManualLink(command)
 
 	// Cobra's errors about arguments do not say how to use the command.
 	if check := command.Args; check != nil && command.HasParent() {

@@ -197,6 +197,7 @@ func printStatusVerdict(o *options, status *api.Status) {
 		subject := cmp.Or(alert.Volume, alert.Group, alert.Node, firstAffected, status.Node)
 		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", subject)
 	}
+	printAlertLinks(o, status.Alerts)
 
 	for i := range status.Volumes {
 		if v := &status.Volumes[i]; v.Datasets != nil && v.Datasets.CopyingFrom != "" {

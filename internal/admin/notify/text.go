@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/manual"
 )
 
 const (
@@ -81,6 +82,7 @@ func compose(message *api.Notification, page string) {
 			line("  ", alert.Detail)
 		}
 		line("  ", "What to do: "+alert.Remedy)
+		line("  ", "Manual: "+wayTo(manual.ForAlert(alert.Code), page))
 	}
 
 	if len(message.Failovers) > 0 {
@@ -109,6 +111,14 @@ func compose(message *api.Notification, page string) {
 		message.Node, message.Cluster, seenAt)
 	line("\n", footer)
 	message.Text = body.String()
+}
+
+// wayTo returns the address of a section of the manual, or a command if there is no web page.
+func wayTo(section manual.Link, page string) string {
+	if page == "" {
+		return "`" + section.Command() + "`"
+	}
+	return section.URL(page)
 }
 
 // describeFailover returns the line that a message has for a failover.
@@ -145,6 +155,7 @@ func merge(alerts []api.Alert) []api.Alert {
 		key := wordingOf(alert)
 		if _, seen := volumes[key]; !seen {
 			merged = append(merged, api.Alert{
+				Code:       alert.Code,
 				Severity:   alert.Severity,
 				Text:       alert.Text,
 				Remedy:     alert.Remedy,

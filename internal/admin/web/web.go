@@ -5,11 +5,14 @@
 package web
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
 	"embed"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -24,6 +27,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
+	"holdfast/internal/admin/manual"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
@@ -146,6 +150,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.Handle(api.OpTunnel.Pattern, public)           // not compressed, because it takes over the connection
 	mux.Handle("GET /v1/", gzhttp.GzipHandler(public)) // package apiserver exempts results with secrets
 	mux.Handle("/v1/", public)                         // the description of a change may quote secrets
+	mux.Handle("GET /manual/{path...}", gzhttp.GzipHandler(http.HandlerFunc(serveManual)))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 
 	sameOrigin := http.NewCrossOriginProtection()
@@ -242,5 +247,19 @@ func files() http.HandlerFunc {
 		w.Header().Set("Cache-Control", "no-cache") // an upgrade changes the files
 		w.Header().Set("ETag", etag)
 		server.ServeHTTP(w, r)
+	}
+}
+
+// serveManual serves the manual. It needs no login, which may be what the reader has trouble with.
+func serveManual(w http.ResponseWriter, r *http.Request) {
+	path := cmp.Or(r.PathValue("path"), "index.html")
+	content, err := manual.File(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		http.NotFound(w, r)
+	case err != nil:
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	default:
+		http.ServeContent(w, r, path, time.Time{}, bytes.NewReader(content))
 	}
 }
