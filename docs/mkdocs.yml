@@ -30,106 +30,106 @@ validation:
   unrecognized_links: warn
   anchors: warn
 exclude_docs: "!.*" # pages link to some hidden files
-not_in_nav: /internal/
+not_in_nav: |
+  /internal/
+  /test/
 
 nav:
   - Overview: README.md
   - Contents: docs/README.md
-  - Start here:
+  - The guide:
       - docs/guide/tutorial.md
-      - docs/migration/migrate-from-knfsd.md
-      - docs/guide/respond-to-a-failure.md
       - docs/guide/how-it-works.md
-  - Build a cluster:
       - docs/guide/plan-a-cluster.md
       - docs/guide/install.md
-      - docs/how-to/form-a-cluster.md
-      - docs/clouds/deploy.md
-      - docs/how-to/use-hard-disks.md
-  - Serve files:
       - docs/guide/manage-volumes.md
       - docs/guide/mount.md
+      - docs/guide/use-snapshots.md
+      - docs/guide/restore-a-file.md
+      - docs/guide/back-up-and-restore.md
+      - docs/guide/monitor.md
+      - docs/guide/use-the-web-page.md
+      - docs/guide/maintain-a-cluster.md
+      - docs/guide/get-more-space.md
+      - docs/guide/replace-a-dead-disk.md
+      - docs/guide/replace-the-servers.md
+      - docs/guide/respond-to-a-failure.md
+      - docs/guide/symptoms.md
+  - Further tasks:
+      - docs/how-to/form-a-cluster.md
+      - docs/how-to/use-hard-disks.md
       - docs/how-to/mount-on-the-nodes.md
       - docs/how-to/share-a-cluster.md
-  - Use it with:
+      - docs/how-to/speed-up-a-volume.md
       - docs/how-to/run-virtual-machines.md
-      - docs/clouds/run-in-kubernetes.md
       - docs/how-to/use-with-containers.md
       - docs/how-to/use-with-podman.md
       - docs/how-to/share-with-samba.md
       - docs/how-to/store-mail.md
-  - Run in a cloud:
+      - docs/how-to/collect-metrics.md
+      - docs/how-to/mirror-an-export.md
+      - docs/how-to/manage-backups.md
+      - docs/how-to/lock-snapshots.md
+      - docs/how-to/clone-an-export.md
+      - docs/how-to/verify-data.md
+      - docs/how-to/run-a-drill.md
+      - docs/how-to/secure-exports.md
+      - docs/how-to/use-acls.md
+      - docs/how-to/keep-an-audit-log.md
+      - docs/how-to/encrypt-data-at-rest.md
+      - docs/how-to/administer-remotely.md
+      - docs/how-to/replace-the-keys.md
+      - docs/how-to/troubleshoot.md
+      - docs/how-to/recover.md
+      - docs/how-to/move-to-another-network.md
+  - Migration:
+      - docs/migration/migrate-from-knfsd.md
+      - docs/migration/migrate-an-nfs-server.md
+  - Kubernetes and clouds:
+      - docs/clouds/run-in-kubernetes.md
+      - docs/clouds/helm-chart.md
       - docs/clouds/move-addresses-in-a-cloud.md
       - docs/clouds/use-a-load-balancer.md
+      - docs/clouds/deploy.md
+  - Failover groups:
+      - docs/failover-groups/how-groups-work.md
+      - docs/failover-groups/use-failover-groups.md
+      - docs/failover-groups/group-resources.md
+      - docs/failover-groups/set-up-fencing.md
       - docs/failover-groups/serve-a-movable-disk.md
-  - Migrate:
-      - docs/migration/migrate-an-nfs-server.md
       - docs/failover-groups/migrate-from-pacemaker.md
       - docs/failover-groups/drbd-heartbeat.md
       - docs/failover-groups/drbd-pacemaker.md
       - docs/failover-groups/shared-disk.md
       - docs/failover-groups/cloud-disk.md
       - docs/failover-groups/nas.md
-  - Use your own storage:
-      - docs/failover-groups/use-failover-groups.md
-      - docs/failover-groups/set-up-fencing.md
-  - Protect data:
-      - docs/guide/use-snapshots.md
-      - docs/guide/restore-a-file.md
-      - docs/guide/back-up-and-restore.md
-      - docs/how-to/change-a-backup-key.md
-      - docs/how-to/mirror-an-export.md
-      - docs/how-to/encrypt-data-at-rest.md
-  - Control access:
-      - docs/how-to/secure-exports.md
-      - docs/how-to/use-acls.md
-      - docs/how-to/keep-an-audit-log.md
-      - docs/how-to/administer-remotely.md
-  - Operate:
-      - docs/guide/use-the-web-page.md
-      - docs/guide/monitor.md
-      - docs/guide/maintain-a-cluster.md
-      - docs/how-to/run-a-drill.md
-  - Replace something:
-      - docs/guide/get-more-space.md
-      - docs/guide/replace-a-dead-disk.md
-      - docs/guide/replace-the-servers.md
-      - docs/how-to/move-to-another-network.md
-      - docs/how-to/replace-the-keys.md
-  - Fix a problem:
-      - docs/how-to/troubleshoot.md
-      - docs/how-to/recover.md
-      - docs/how-to/verify-data.md
-  - Understand:
-      - docs/reference/guarantees.md
-      - docs/design/performance.md
-      - docs/design/locks.md
-      - docs/failover-groups/how-groups-work.md
-      - docs/design/threat-model.md
-      - docs/design/reliability.md
   - Reference:
+      - docs/reference/guarantees.md
+      - docs/reference/limits.md
+      - KNOWN_ISSUES.md
+      - docs/reference/releases.md
+      - CHANGELOG.md
       - docs/reference/configuration.md
-      - docs/reference/volumes.md
       - docs/reference/exports.md
+      - docs/reference/volumes.md
       - docs/reference/backups-and-mirrors.md
-      - docs/failover-groups/group-resources.md
       - docs/reference/notifications.md
       - docs/reference/secrets.md
-      - docs/clouds/helm-chart.md
       - docs/reference/alerts.md
-      - docs/reference/limits.md
+      - docs/reference/glossary.md
       - docs/reference/protocol.md
       - docs/reference/api.md
       - docs/reference/data-directory.md
-      - docs/reference/glossary.md
-  - Releases:
-      - CHANGELOG.md
-      - Known issues: KNOWN_ISSUES.md
-      - docs/reference/releases.md
+  - Design and measurements:
+      - docs/design/performance.md
+      - docs/design/threat-model.md
+      - docs/design/reliability.md
       - docs/design/qualification.md
-      - SECURITY.md
-  - Develop:
-      - CONTRIBUTING.md
       - docs/architecture.md
       - docs/design/design.md
+      - docs/design/terms.md
+      - docs/design/locks.md
       - docs/design/formats.md
+      - docs/design/publish-a-release.md
+      - CONTRIBUTING.md
+      - SECURITY.md

@@ -31,7 +31,7 @@ sed -i "/^license: /a homepage: $url" packaging/nfpm.yaml cloud/aws/packaging/nf
 echo "home: $url" >>deploy/helm/holdfast/Chart.yaml
 sed -i -e '/^Holdfast has no public host yet/,/^$/d' -e "s#RELEASES#$url/releases#g" docs/guide/install.md
 sed -i "/^In a checkout, with the Go version/i \`go install $module/cmd/holdfast@latest\` installs only the binary.\n" docs/guide/install.md
-sed -i '/^## The module name$/,/^## /{/^## The module name$/d; /^## /!d}' docs/reference/releases.md
+sed -i '/^## Give the repository its address$/,/^## /{/^## Give the repository its address$/d; /^## /!d}' docs/design/publish-a-release.md
 sed -i "/^Holdfast has no public host yet/,/^\$/c Report it privately on the repository's [Security page]($url/security).\n" SECURITY.md
 sed -i 's/because the repository has no host yet/until a tag has run it/' docs/design/qualification.md
 

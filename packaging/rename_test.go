@@ -22,13 +22,13 @@ func TestRename(t *testing.T) {
 	shell(t, dir, `./dev rename "$1"`, module)
 
 	for file, want := range map[string]string{
-		"packaging/nfpm.yaml":             "\nhomepage: https://" + module + "\n",
-		"cloud/aws/packaging/nfpm.yaml":   "\nhomepage: https://" + module + "\n",
-		"deploy/helm/holdfast/Chart.yaml": "\nhome: https://" + module + "\n",
-		"SECURITY.md":                     "(https://" + module + "/security)",
-		"docs/guide/install.md":          "https://" + module + "/releases/latest/download",
-		"docs/reference/api.md":           "`" + module + "/client`",
-		"docs/reference/releases.md":      "\n## Making a release\n",
+		"packaging/nfpm.yaml":              "\nhomepage: https://" + module + "\n",
+		"cloud/aws/packaging/nfpm.yaml":    "\nhomepage: https://" + module + "\n",
+		"deploy/helm/holdfast/Chart.yaml":  "\nhome: https://" + module + "\n",
+		"SECURITY.md":                      "(https://" + module + "/security)",
+		"docs/guide/install.md":            "https://" + module + "/releases/latest/download",
+		"docs/reference/api.md":            "`" + module + "/client`",
+		"docs/design/publish-a-release.md": "\n## Prepare the host\n",
 	} {
 		contains(t, readText(t, filepath.Join(dir, file)), want)
 	}

@@ -83,8 +83,8 @@ func TestPlot(t *testing.T) {
 		Texts []string `xml:"text"`
 	}
 	err := xml.Unmarshal([]byte(out.String()), &svg)
-	if err != nil || !slices.Contains(svg.Texts, "untar") || !slices.Contains(svg.Texts, "3.00") {
-		t.Errorf("want valid SVG with the texts untar and 3.00, got error %v and:\n%s", err, &out)
+	if err != nil || !slices.Contains(svg.Texts, plainNames["untar"]) || !slices.Contains(svg.Texts, "3.00×") {
+		t.Errorf("want valid SVG with the name of untar and its ratio, got error %v and:\n%s", err, &out)
 	}
 
 	if err := new(Report).Plot(&out); err == nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"holdfast"
 	"holdfast/internal/cli"
 	"holdfast/test/manual"
 )
@@ -111,6 +112,54 @@ func TestLinks(t *testing.T) {
 	}
 }
 
+// TestGuideStandsAlone keeps the guide what its reader was promised: all that the owner of three
+// nodes needs, in an evening. What fewer readers need belongs in another part.
+func TestGuideStandsAlone(t *testing.T) {
+	const eveningWords = 22_000
+	otherProduct := regexp.MustCompile(`(?i)failover[ -]group|holdfast group|\bfenc(e|ing)|\bpairs?\b|pacemaker|drbd`)
+	directive := regexp.MustCompile(`<!--.*-->`)
+
+	words := 0
+	for name, text := range documents(t) {
+		if !strings.HasPrefix(name, "docs/guide/") {
+			continue
+		}
+
+		visible := strings.Fields(directive.ReplaceAllString(text, ""))
+		words += len(visible)
+		if found := otherProduct.FindString(strings.Join(visible, " ")); found != "" {
+			t.Errorf("%s mentions %q, which belongs in docs/failover-groups", name, found)
+		}
+	}
+
+	if words == 0 || words > eveningWords {
+		t.Errorf("the guide has %d words, want at most %d: say less, or move a topic to docs/how-to", words, eveningWords)
+	}
+}
+
+// TestReleaseNumber checks the other places that name the release of this source.
+func TestReleaseNumber(t *testing.T) {
+	release, _, unreleased := strings.Cut(holdfast.Release, "~")
+	changes := "\n## " + release + "\n"
+	if unreleased {
+		changes = "\n## Unreleased\n"
+	}
+
+	for file, want := range map[string]string{
+		"CHANGELOG.md":                    changes,
+		"deploy/helm/holdfast/Chart.yaml": "\nversion: " + release + "\nappVersion: " + release + "\n",
+		"deploy/ansible/inventory.yaml":   "holdfast_" + release + "_",
+	} {
+		text, err := os.ReadFile(filepath.Join(root, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(text), want) {
+			t.Errorf("%s lacks %q, although holdfast.go names release %s", file, want, holdfast.Release)
+		}
+	}
+}
+
 // TestExamples checks that the examples that no program reads match the pages, whose commands are
 // tested.
 func TestExamples(t *testing.T) {
@@ -137,6 +186,7 @@ func TestMentions(t *testing.T) {
 		for _, match := range mention.FindAllStringSubmatch(text, -1) {
 			count++
 			command := cli.Command("test")
+			command.InitDefaultHelpCmd()
 			words := strings.Fields(match[1])[1:]
 			found, _, err := command.Find(words)
 			if err != nil || found == command {

@@ -127,10 +127,11 @@ func anyIn(dirs []string, set map[string]bool) bool {
 
 // scanners lists the packages whose tests read files by a pattern, and not by their names.
 var scanners = map[string]*regexp.Regexp{
-	"test/policy":          regexp.MustCompile(`.`),
-	"test/docs":            regexp.MustCompile(`\.md$`),
-	"test/deploy":          regexp.MustCompile(`^deploy/`),
-	"internal/admin/alert": regexp.MustCompile(`_test\.go$`), // TestEveryAlertIsProvoked
+	"test/policy":           regexp.MustCompile(`.`),
+	"test/docs":             regexp.MustCompile(`\.(md|js)$`),
+	"internal/admin/manual": regexp.MustCompile(`\.md$`),
+	"test/deploy":           regexp.MustCompile(`^deploy/`),
+	"internal/admin/alert":  regexp.MustCompile(`_test\.go$`), // TestEveryAlertIsProvoked
 }
 
 // reads reports whether the tests read a file that is outside their package.

@@ -13,8 +13,8 @@
 //
 // To add an alert, have the code that detects the condition record it in the status (a new kind of
 // api.Fault reaches this package without further code). Then add a rule to the list, which is
-// ordered worst first, and an example to the test. `go test ./internal/admin/alert -update`
-// regenerates the sections of docs/reference/alerts.md.
+// ordered worst first, and an example to the test. `./dev generate` then writes its section
+// in docs/reference/alerts.md.
 package alert
 
 import (

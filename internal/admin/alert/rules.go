@@ -92,7 +92,7 @@ var rules = []Rule{
 			"Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
 		Action: "if the message names a clock, set it. If not, run `holdfast status` on X. " +
 			"If it does not list this node, stop holdfast here immediately (see " +
-			"[recovery](../how-to/recover.md#the-majority-is-lost)). " +
+			"[recovery](../how-to/recover.md#a-lost-node-has-returned-after-a-recovery)). " +
 			"Otherwise compare `date` on both nodes and correct the wrong clock. " +
 			"Do not delete any data directory before doing so",
 	},
@@ -112,7 +112,7 @@ var rules = []Rule{
 			"The status shown dates from that time",
 		Action: "check its network, and query another node. " +
 			"If none responds, start them, because a volume needs a majority of its nodes. " +
-			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
+			"If they are permanently lost, [recover](../guide/respond-to-a-failure.md#the-majority-is-lost)",
 	},
 	{
 		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
@@ -120,7 +120,7 @@ var rules = []Rule{
 		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. " +
 			"Each node may now have data that the other is missing",
 		Action: "choose one node and back up the other node's volumes (see [two " +
-			"machines](../how-to/recover.md#if-both-nodes-continued-alone))",
+			"machines](../failover-groups/set-up-fencing.md#if-both-nodes-continued-alone))",
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, AssumesPeerOff: true,
@@ -165,7 +165,7 @@ var rules = []Rule{
 		Action: "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. " +
 			"The volume resumes once a majority of its nodes have their files. " +
 			"If no copy remains, only the latest backup is left. " +
-			"See [recovery](../how-to/recover.md#the-majority-is-lost)",
+			"See [recovery](../guide/respond-to-a-failure.md#two-nodes-are-down)",
 	},
 	{
 		Code:              "newest-data-away",
@@ -189,7 +189,7 @@ var rules = []Rule{
 		Message:           "volume V: it is not being served and its clients are waiting",
 		Meaning:           "too few of the volume's nodes are up, or they cannot reach each other",
 		Action: "start the listed nodes and check the network between them. No data is lost. " +
-			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
+			"If they are permanently lost, [recover](../guide/respond-to-a-failure.md#the-majority-is-lost)",
 	},
 	{
 		Code: "requests-wait", Severity: api.SeverityDown, After: stallGrace, find: requestsWait,
@@ -301,7 +301,7 @@ var rules = []Rule{
 		Message: "volume V: clients have repeatedly waited for up to N",
 		Meaning: "more than once in the last 20 seconds, requests took 2 seconds or more, queues included. " +
 			"The alert names the scarce resource if there is evidence: CPU, memory, disk or network",
-		Action: "add [that resource](../guide/monitor.md#find-the-scarce-resource), or limit the clients that " +
+		Action: "add [that resource](../how-to/troubleshoot.md#find-the-scarce-resource), or limit the clients that " +
 			"`holdfast top` shows",
 	},
 	{
@@ -375,7 +375,7 @@ var rules = []Rule{
 		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, " +
 			"they serve clients at the same addresses",
 		Action: "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see " +
-			"[recovery](../how-to/recover.md#the-majority-is-lost))",
+			"[recovery](../how-to/recover.md#a-lost-node-has-returned-after-a-recovery))",
 	},
 	{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
@@ -854,7 +854,7 @@ var rules = []Rule{
 		Message:  "volume V: node X is not responding to the leader",
 		Meaning:  "the leader cannot reach that copy, and no other alert explains why",
 		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
-			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
+			"If its disk is lost, [replace it](../guide/respond-to-a-failure.md#a-node-or-its-system-disk-is-lost)",
 	},
 	{
 		Code: "replica-behind", Severity: api.SeverityReduced, After: redundancy.MaxLag, find: replicaBehind,
@@ -964,7 +964,7 @@ var rules = []Rule{
 			"Replacing it is suggested only after no node has had a connection to it for a minute. " +
 			"The alert is as severe as the effect on the volumes that it names",
 		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
-			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
+			"If its disk is lost, [replace it](../guide/respond-to-a-failure.md#a-node-or-its-system-disk-is-lost)",
 	},
 	{
 		Code: "node-behind", Severity: api.SeverityAttention, find: nodeBehind, After: MaxSettingsLag,

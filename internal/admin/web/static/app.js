@@ -7,7 +7,7 @@ import { loadNetworks } from "./base/known.js";
 import { useListener, useRoute } from "./base/route.js";
 import { Act, Dialog } from "./parts/dialog.js";
 import { Field } from "./parts/form.js";
-import { Badge, Cluster, Loading, Note, Tabs, isolated } from "./parts/parts.js";
+import { Badge, Cluster, Loading, Manual, Note, Tabs, isolated } from "./parts/parts.js";
 import { changeOwnPassword, finalizeUpgrade } from "./actions/cluster.js";
 import { View, locate, sections } from "./views/index.js";
 
@@ -158,6 +158,7 @@ function Frame({ session, onLogOut }) {
         <${Tabs} label="Views" tabs=${sections} current=${section} />
         <div class="tools">
           ${severity && key && html`<${Health} severity=${severity} />`}
+          <${Manual} link="index" />
           <span class="muted wide account">${session.name}<br />${session.role}${onNode}</span>
           ${session.has_password && status && html`<${Act} action=${changeOwnPassword(session)} label="Password" />`}
           <button onClick=${onLogOut}>Log out</button>
@@ -201,6 +202,7 @@ function Login({ problem, onSession }) {
         <p class="muted">
           No password? Run <code>holdfast web</code> as root on this node for a link that logs you in.
         </p>
+        <${Manual} link="guide/use-the-web-page#log-in" />
       </form>
     </main>
   `;

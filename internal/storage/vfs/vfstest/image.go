@@ -23,7 +23,7 @@ type Image struct {
 	Dir  string // the mount point, which must exist
 }
 
-// formatScripts has the settings that docs/guide/plan-a-cluster.md gives as tested.
+// formatScripts has the settings with which each file system is tested.
 var formatScripts = map[string]string{
 	// With lazy initialization, the kernel would write the inode tables during the test.
 	"ext4":  `mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0 "$file"`,

@@ -125,6 +125,7 @@ export const addExport = (volumes) => ({
   operation: op.AddExport,
   label: "Add an export",
   title: "Add an export",
+  manual: "guide/manage-volumes#export-a-directory",
   confirm: "Export",
   effect: (_values, _before, plan) => [
     "the listed clients can mount this directory and everything below it. It is created if necessary",
@@ -168,6 +169,7 @@ export const editExport = (volume, path) => ({
   about: path,
   subject: path,
   title: `Edit the export ${path} in ${volume}`,
+  manual: "guide/manage-volumes#choose-who-may-mount-an-export",
   effect: "the change applies immediately, even to existing mounts",
   schema: schemas.Export,
   layout: {
@@ -183,6 +185,7 @@ export const removeExport = (volume, path) => ({
   label: "Remove",
   about: path,
   title: `Remove the export ${path} in ${volume}`,
+  manual: "guide/manage-volumes#remove-an-export-or-a-volume",
   effect: ({ delete_data }) => [
     "clients that have mounted it get errors immediately",
     !delete_data && "its files stay in the volume, and return if you export the path again",
@@ -234,6 +237,7 @@ export const setQuota = (volume, path, owner) => ({
   label: "Set a quota",
   about: owner ? `for ${owner.kind} ${owner.id}` : `in ${path}`,
   title: `Set a quota in ${path}`,
+  manual: "guide/manage-volumes#set-quotas",
   effect: "at the limit, writes fail. An empty field leaves that limit as it is, and the word none removes it",
   initial: owner && { kind: owner.kind, [owner.kind]: owner.id },
   layout: {
@@ -278,6 +282,7 @@ export function limitClient(volume, limit) {
     label: limit ? "Edit" : "Limit a client",
     about: limit?.match,
     title: `Limit ${limit?.match ?? "a client"} in ${volume}`,
+    manual: "how-to/share-a-cluster#limit-a-client",
     effect: "requests that exceed the limit are delayed. Empty rates exempt a client from the limit of its network",
     schema: schemas.ClientLimit,
     initial: limit,
@@ -290,6 +295,7 @@ export const removeClientLimit = (volume, { match }) => ({
   ...removing(inVolume(volume), "client_limits", "match", match),
   about: match,
   title: `Remove the limit of ${match}`,
+  manual: "how-to/share-a-cluster#remove-a-limit",
   effect: "the limits of the exports, and of any network around it, still apply",
   destroys: false,
   command: ["clients", "limit", volume, match, "none"],
@@ -302,6 +308,7 @@ export function releaseClient(volume, client) {
     label: "Release",
     about: client.address,
     title: "Release a client",
+    manual: "guide/mount#find-and-release-locks",
     effect: html`<p>Client <${Name} text=${client.owner} /> at ${client.address} loses its ${state} in ${volume}.</p>`,
     warning:
       "do this only if the machine is permanently gone. If it is still running, its programs lose their locks " +

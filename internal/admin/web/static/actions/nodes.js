@@ -34,6 +34,7 @@ const standby = (status, { name }) => ({
   label: "Put in standby",
   about: `node ${name}`,
   title: `Put node ${name} into standby`,
+  manual: "guide/maintain-a-cluster#reboot-or-repair-a-node",
   confirm: "Standby",
   effect: [
     "the node hands over everything that it serves, so that you can stop it. " +
@@ -55,6 +56,7 @@ export const endStandby = ({ name }) => ({
   label: "End standby",
   about: `of node ${name}`,
   title: `End the standby of node ${name}`,
+  manual: "guide/maintain-a-cluster#reboot-or-repair-a-node",
   effect: "the node may serve again. What it has handed over returns only if that is set to fail back automatically",
   layout: { omit: ["await", "stay_in_standby"] },
   command: ["unstandby", name],
@@ -94,6 +96,7 @@ export const addNode = (status, role) => ({
   operation: op.CreateToken,
   label: "Add a node",
   title: "Add a node",
+  manual: "guide/replace-the-servers#add-a-node",
   confirm: "Create the token",
   effect:
     "this creates a token with which one machine can join. " +
@@ -122,6 +125,7 @@ export const replaceNode = (status, node) => ({
   label: "Replace node",
   about: node.name,
   title: `Replace node ${node.name}`,
+  manual: "guide/respond-to-a-failure#a-node-or-its-system-disk-is-lost",
   confirm: "Create the token",
   effect: [
     "this creates a token for the machine that replaces a lost node. " +
@@ -143,6 +147,7 @@ export const removeNode = (status, { name }) => ({
   about: name,
   confirm: "Remove",
   title: `Remove node ${name}`,
+  manual: "guide/replace-the-servers#remove-a-node",
   effect: [
     "other nodes take over its copies, and then it leaves the cluster. Keep it running until it has left the list",
     handOver(status, name),
@@ -163,6 +168,7 @@ export const confirmOff = ({ name }) => ({
   label: "Confirm that it is off",
   about: `(node ${name})`,
   title: `Confirm that node ${name} is off`,
+  manual: "failover-groups/set-up-fencing#confirm-that-a-machine-is-off",
   confirm: "It is off",
   effect: "what has been waiting for this node continues on another one",
   warning:
@@ -194,6 +200,7 @@ export const editNode = (status, { name }) => ({
   about: `of node ${name}`,
   subject: name,
   title: `Settings of node ${name}`,
+  manual: "reference/configuration#nodes",
   effect: "clients keep working",
   schema: schemas.NodeSpec,
   layout: { first: ["zone"], omit: ["name"], fields: nodeFields(status) },
@@ -205,6 +212,7 @@ export const withdrawToken = ({ id }) => ({
   label: "Withdraw",
   about: id,
   title: `Withdraw token ${id}`,
+  manual: "how-to/administer-remotely#a-join-token-or-secret",
   effect: "no machine can join with it afterward. Clients notice nothing",
   command: ["node", "token", "remove", id],
   result: () => `token ${id} is withdrawn`,
@@ -251,6 +259,7 @@ export function addDisk(node) {
     ...changingDisk(node, "add"),
     label: "Add a disk",
     title: `Add a disk to node ${node}`,
+    manual: "guide/get-more-space#prepare-a-disk-for-the-web-page",
     confirm: "Add",
     effect: "add a disk of the same name to each node, and then choose it in a volume's settings",
     load,
@@ -261,6 +270,7 @@ export const reuseDisk = (node, name) => ({
   ...changingDisk(node, "add", name),
   label: "Use again",
   title: `Use disk ${name} of node ${node} again`,
+  manual: "guide/replace-a-dead-disk#use-the-same-disk-again",
   effect: "do this after you have mounted or repaired the disk",
 });
 
@@ -268,6 +278,7 @@ export const replaceDisk = (node, name) => ({
   ...changingDisk(node, "replace", name),
   label: "Replace",
   title: `Replace disk ${name} of node ${node}`,
+  manual: "guide/replace-a-dead-disk#replace-the-disk",
   effect: "first mount an empty disk in the place of the dead one",
   warning: "the node no longer accepts the old disk afterward",
   destroys: name,
@@ -277,6 +288,7 @@ export const removeDisk = (node, name) => ({
   ...changingDisk(node, "remove", name),
   label: "Remove",
   title: `Remove disk ${name} from node ${node}`,
+  manual: "guide/get-more-space#remove-a-disk",
   effect: "first choose another disk in the settings of the volumes that it holds",
   destroys: name,
 });

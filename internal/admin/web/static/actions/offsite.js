@@ -58,6 +58,7 @@ export const addBackupJob = (volumes) => ({
   ...sendingJob(addingTo("backups")),
   label: "Add a backup job",
   title: "Add a backup job",
+  manual: "guide/back-up-and-restore",
   effect: backupEffect,
   schema: schemas.BackupJob,
   layout: {
@@ -91,6 +92,7 @@ export const editBackupJob = (volume, job) => ({
   about: job,
   subject: job,
   title: `Edit backup job ${job}`,
+  manual: "how-to/manage-backups#change-or-remove-a-job",
   effect: [backupEffect, "to continue a repository that has other backups, add a new job instead"],
   schema: schemas.BackupJob,
   layout: { first: ["every", "day_of_month", "at", "keep", "rate"], omit: ["name"], fields: backupFields },
@@ -101,6 +103,7 @@ export const removeBackupJob = (volume, job) => ({
   ...removing(inVolume(volume), "backups", "name", job),
   about: job,
   title: `Remove backup job ${job}`,
+  manual: "how-to/manage-backups#change-or-remove-a-job",
   effect: "clients notice nothing. Keep the job's key for as long as you need its backups",
   command: ["backup", "remove", volume, job],
 });
@@ -110,6 +113,7 @@ export const runBackup = (volume, job, full) => ({
   label: "Back up now",
   about: job && `with ${job}`,
   title: `Back up ${volume} now`,
+  manual: "guide/back-up-and-restore#make-a-backup-now",
   effect: "the backup reads a snapshot, so clients do not pause",
   warning: (values) =>
     values.full &&
@@ -128,6 +132,7 @@ export const verifyBackups = (volume, job, backup) => ({
   label: "Verify",
   about: backup ?? job,
   title: backup ? `Verify backup ${backup}` : `Verify the backups of job ${job}`,
+  manual: "guide/back-up-and-restore#verify-the-backups",
   effect: "this downloads and checks all of the data, for which a cloud may charge. Clients keep working",
   fixed: { job, backup },
   layout: { omit: ["repository"] },
@@ -144,6 +149,7 @@ export const restoreBackup = (volume, job, backup) => ({
   label: "Restore an export",
   about: `from ${backup}`,
   title: `Restore an export from backup ${backup}`,
+  manual: "guide/back-up-and-restore#restore-an-export",
   confirm: "Restore",
   effect: "no file is replaced, and clients keep working. The clients of the destination can reach the restored files",
   fixed: { job, backup },
@@ -175,6 +181,7 @@ export const changeBackupKey = (volume, job) => ({
   label: "Change the key",
   about: `of ${job}`,
   title: `Change the key of backup job ${job}`,
+  manual: "how-to/manage-backups#change-a-backups-key",
   effect: "the new key opens all backups, and no data is written again. Clients notice nothing",
   warning: [
     "a thief with the old key and access to the repository can still decrypt what was written before",
@@ -206,6 +213,7 @@ export const addMirror = (volumes) => ({
   ...addingTo("mirrors"),
   label: "Add a mirror",
   title: "Add this cluster's side of a mirror",
+  manual: "how-to/mirror-an-export#set-up-the-mirror",
   effect: mirrorEffect,
   schema: schemas.Mirror,
   layout: {
@@ -226,6 +234,7 @@ export const editMirror = (volume, path) => ({
   about: `the mirror of ${path}`,
   subject: path,
   title: `Edit the mirror of ${path} in ${volume}`,
+  manual: "how-to/mirror-an-export#change-or-remove-a-mirror",
   effect: mirrorEffect,
   schema: schemas.Mirror,
   layout: { ...mirrorLayout, omit: ["export"] },
@@ -236,6 +245,7 @@ export const removeMirror = (volume, path) => ({
   ...removing(inVolume(volume), "mirrors", "export", path),
   about: `the mirror of ${path}`,
   title: `Remove the mirror of ${path} in ${volume}`,
+  manual: "how-to/mirror-an-export#change-or-remove-a-mirror",
   effect: "the files stay. A read-only side stays read-only, so make it writable first if clients are to write to it",
   command: ["mirror", "remove", volume, path],
 });
@@ -262,6 +272,7 @@ export const operateMirror = (volume, path, step) => ({
   operation: op.Mirror.of(volume),
   about: path,
   title: `${mirrorSteps[step].label}: ${path} in ${volume}`,
+  manual: "how-to/mirror-an-export#switch-sites-without-loss",
   destroys: step !== "sync" && path,
   fixed: { export: path, action: step },
   layout: step === "sync" ? { only: [] } : { first: [] },
@@ -276,6 +287,7 @@ export const issueMirrorCertificate = () => ({
   operation: op.CreateCertificate,
   label: "Issue a certificate",
   title: "Issue a certificate for another cluster",
+  manual: "how-to/mirror-an-export#1-exchange-certificates",
   confirm: "Issue",
   effect: "with it, the other cluster can do nothing but send changes to the mirrors here that accept its name",
   fixed: { mirror: true },

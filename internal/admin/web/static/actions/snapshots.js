@@ -26,6 +26,7 @@ export const scheduleSnapshots = (volume, path) => ({
   about: `of ${path}`,
   subject: path,
   title: `Schedule snapshots of ${path} in ${volume}`,
+  manual: "guide/use-snapshots#take-snapshots-on-a-schedule",
   effect:
     "clients do not pause, and find the snapshots in the hidden directory `.snapshot`. A snapshot needs space only " +
     "as files change",
@@ -42,6 +43,7 @@ export const takeSnapshot = (volume, path) => ({
   label: "Take a snapshot",
   about: `of ${path ?? "all exports"}`,
   title: `Take a snapshot of ${path ?? "all exports"} in ${volume}`,
+  manual: "guide/use-snapshots#take-a-snapshot",
   confirm: "Take it",
   effect: "this copies nothing, and clients do not pause. The snapshot needs space only as files change afterward",
   fixed: { path },
@@ -56,6 +58,7 @@ export const deleteSnapshot = (volume, { path, name, owner, unique_bytes, cumula
   label: "Delete",
   about: name,
   title: `Delete snapshot ${name}`,
+  manual: "guide/use-snapshots#delete-snapshots",
   effect: ({ older }) => [
     `the current files stay as they are. This frees up to ${bytes(older ? cumulative_bytes : unique_bytes)}`,
     owner && `the snapshot is managed by ${owner}`,
@@ -73,6 +76,7 @@ export const rollBack = (volume, { path, name }) => ({
   label: "Roll back",
   about: `to ${name}`,
   title: `Roll ${path} back to ${name}`,
+  manual: "guide/use-snapshots#roll-an-export-back",
   effect: "all files return to the state of the snapshot, while clients wait. The current state is kept as a snapshot",
   warning: "stop the programs that use the export first. Their open files and directories become stale",
   destroys: path,
@@ -86,6 +90,7 @@ export const cloneSnapshot = (volume, { path, name }) => ({
   label: "Clone",
   about: name,
   title: `Clone snapshot ${name}`,
+  manual: "how-to/clone-an-export#create-a-clone",
   effect: `this creates a writable export that shares the snapshot's data, for the same clients as ${path}`,
   fixed: { path, name },
   layout: {
@@ -101,6 +106,7 @@ export const lockSnapshot = (volume, { path, name }) => ({
   label: "Lock",
   about: name,
   title: `Lock snapshot ${name}`,
+  manual: "how-to/lock-snapshots#lock-a-snapshot",
   effect: "clients notice nothing. Not even a stolen administrator's login can delete a locked snapshot",
   warning: ({ until }) => until && lockCosts(until, "shorten it, nor delete the snapshot"),
   destroys: name,
@@ -126,6 +132,7 @@ export const cancelRestore = ({ volume, id, kind, path }) => ({
   label: "Cancel",
   about: `restore ${id}`,
   title: `Cancel the restore of ${path}`,
+  manual: "guide/restore-a-file#follow-or-cancel-a-restore",
   confirm: "Stop it",
   effect: "what it has restored so far stays. To finish it, start it again",
   warning: kind === "backup" && "an export that it is filling stays unavailable until then",
@@ -184,6 +191,7 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
     label: "Restore",
     about: `${name} from ${snapshot ?? backup}`,
     title: `Restore ${path}`,
+    manual: "guide/restore-a-file#bring-the-file-back",
     effect: `this copies it from ${sourceText(source)}, with its owner, permissions and times. Clients keep working`,
     warning: ({ place }) =>
       displaces(place) && "programs that have a displaced file open keep using it under its new name",

@@ -60,6 +60,7 @@ export function createVolume(status) {
     operation: op.CreateVolume,
     label: "Create a volume",
     title: "Create a volume",
+    manual: "guide/manage-volumes#add-a-volume",
     confirm: "Create",
     effect: "this creates an empty file system with an address of its own. Other volumes are not affected",
     schema: { type: "object", properties: { ...schemas.VolumeSpec.properties, exports: schemas.Export } },
@@ -111,6 +112,7 @@ export function editVolume(status, name, key) {
     about: key ? all.find((field) => field.key === key).label : `of ${name}`,
     subject: name,
     title: `Settings of volume ${name}`,
+    manual: "guide/manage-volumes#change-a-volume",
     effect: "the change applies while the volume is in use. The review warns of anything that can harm clients",
     schema: schemas.VolumeSpec,
     layout: { ...selection, omit, fields },
@@ -123,6 +125,7 @@ export const deleteVolume = ({ name, serving, used_bytes, client_count }) => ({
   label: "Delete the volume",
   about: name,
   title: `Delete volume ${name}`,
+  manual: "guide/manage-volumes#remove-an-export-or-a-volume",
   effect: `its clients${client_count ? ` (${number(client_count)} now)` : ""} get no more responses. Backups remain`,
   warning: `all its files${serving ? ` (${bytes(used_bytes)})` : ""} and snapshots are deleted. This cannot be undone`,
   destroys: name,
@@ -155,6 +158,7 @@ const moving = (name, from, volume, group) => ({
   label: "Move",
   about: name,
   title: `Move ${name}`,
+  manual: "guide/maintain-a-cluster#move-a-volume",
   effect: from
     ? `node ${from} hands ${name} over to another node. ${pauseOf(group)}`
     : `no node is serving ${name}, so a move will probably be refused`,
@@ -172,6 +176,7 @@ export const moveVolume = (status, volume) => ({
 export const moveGroup = (group) => ({
   ...moving(group.name, group.node, undefined, group),
   operation: op.MoveGroup.of(group.name),
+  manual: "failover-groups/use-failover-groups#move-the-group",
   result: ({ node }) => `group ${group.name} is running on node ${node}`,
 });
 
@@ -190,6 +195,7 @@ export const drill = (status, volume) => ({
   label: "Run a drill",
   about: `on ${volume.name}`,
   title: `Run a drill on ${volume.name}`,
+  manual: "guide/maintain-a-cluster#rehearse-a-failover",
   confirm: "Run the drill",
   effect: [
     `node ${status.node} writes to a small file and holds a lock while the volume moves. It then checks both, ` +
@@ -232,6 +238,7 @@ export const checkVolume = ({ name }) => ({
   label: "Check the copies",
   about: `of ${name}`,
   title: `Check the copies of ${name}`,
+  manual: "how-to/verify-data#verify-everything-now",
   confirm: "Check",
   effect: "each node reads its whole copy, and repairs damaged blocks. Clients keep working, but share the disks",
   command: ["volume", "check", name],
@@ -243,6 +250,7 @@ export const repairVolume = ({ name, members }, wrong) => ({
   label: "Rebuild a copy",
   about: `of ${name}`,
   title: `Rebuild a damaged copy of ${name}`,
+  manual: "how-to/verify-data#a-copy-is-damaged",
   confirm: "Rebuild",
   effect: "the copies are compared first, and nothing is replaced if they are equal. Clients keep working",
   warning: "the volume has one copy fewer until the new one is complete",
@@ -266,6 +274,7 @@ export const retireOldServer = (name) => ({
   operation: op.Retire.of(name),
   label: "Retire its handles",
   title: `Retire the old server's file handles in ${name}`,
+  manual: "migration/migrate-from-knfsd#retire-the-old-file-handles",
   confirm: "Retire",
   effect: "unlike Holdfast's own handles, the old ones can be guessed. Retire them once all clients have mounted again",
   warning: 'this cannot be undone. Programs on an old mount get "Stale file handle" until the client mounts again',
@@ -279,6 +288,7 @@ export const retryGroup = ({ name }) => ({
   label: "Retry",
   about: name,
   title: `Retry ${name}`,
+  manual: "failover-groups/how-groups-work#a-resource-or-a-monitor-fails",
   effect: "the nodes on which the group has failed become eligible again. Fix the cause first",
   command: ["group", "retry", name],
   result: () => `the failures of group ${name} are forgotten`,
@@ -299,6 +309,7 @@ export function switchGroup({ name }, stopped) {
     confirm: label,
     about: name,
     title: `${label} group ${name}`,
+    manual: "failover-groups/use-failover-groups#stop-or-delete-the-group",
     effect: stopped ? "its clients get no response until you start it again" : "its resources start on the best node",
     destroys: stopped && name,
     layout: { only: [] },
@@ -313,6 +324,7 @@ export const editGroup = ({ name }) => ({
   about: `of ${name}`,
   subject: name,
   title: `Settings of group ${name}`,
+  manual: "failover-groups/use-failover-groups#change-the-group",
   effect: "if the group may no longer run on its node, it moves, and its clients wait meanwhile",
   schema: schemas.GroupSpec,
   layout: {
@@ -328,6 +340,7 @@ export const deleteGroup = ({ name }) => ({
   label: "Delete",
   about: name,
   title: `Delete group ${name}`,
+  manual: "failover-groups/use-failover-groups#stop-or-delete-the-group",
   effect: "its resources are stopped, so its clients get no more responses. The data on its storage stays",
   destroys: name,
   command: ["group", "remove", name, "--no-wait"],

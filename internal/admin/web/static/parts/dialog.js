@@ -3,6 +3,7 @@
 //   operation   what it calls. Only users with its right get the button; without one, all do
 //   label       the text of the button, which `about` completes for screen readers
 //   title       the heading of the dialog, and `confirm`, the text of its button
+//   manual      the section of the manual that explains it, as `holdfast help` takes it
 //   effect      a sentence or a list of them that says what clients will notice
 //   warning     the same for what can be lost
 //   notice      a component below the form. It gets the `values`, and `change`, which sets some
@@ -37,7 +38,7 @@ import { draftOf, fieldOf, fieldWithFlag, flagsOf, labelOf, newSecrets, placeOf,
 import { command, duration, list, visible } from "../base/format.js";
 import { useListener } from "../base/route.js";
 import { Field, Fields, Problems } from "./form.js";
-import { Cluster, Command, Diff, Loading, Name, Note, Prose, isolated, useRights } from "./parts.js";
+import { Cluster, Command, Diff, Loading, Manual, Name, Note, Prose, isolated, useRights } from "./parts.js";
 
 const spoken = (label, about = "") => `${label} ${visible(about)}`.trim();
 
@@ -419,7 +420,10 @@ export function Dialog({ action: given, onEnd }) {
   `;
   return html`
     <dialog ref=${element} aria-labelledby=${id} onClose=${onClose}>
-      <h2 id=${id}><${Name} text=${given.title} /></h2>
+      <div class="heading">
+        <h2 id=${id}><${Name} text=${given.title} /></h2>
+        <${Manual} link=${given.manual} />
+      </div>
       ${action ? html`<${Steps} action=${action} close=${close} onBusy=${onBusy} />` : waiting}
     </dialog>
     ${inBackground && reminder}

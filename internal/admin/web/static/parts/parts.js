@@ -274,3 +274,12 @@ export const NotFound = ({ kind, name }) => html`
   <h1>Not found</h1>
   <${Empty} title=${html`There is no ${kind} named <${Name} text=${name} />`}><a href="#/">Go to the overview</a><//>
 `;
+
+/**
+ * Manual links to a page or a section of the manual, such as "guide/mount#mount-for-a-database". It
+ * opens in a tab of its own, so that a form keeps its values.
+ */
+export function Manual({ link }) {
+  const address = link.replace(/#|$/, ".html$&");
+  return html`<a class="manual" href="manual/${address}" target="_blank">Manual</a>`;
+}

@@ -3,7 +3,7 @@
 import { html, useContext } from "../base/lib.js";
 import { count, duration, list, time, visible } from "../base/format.js";
 import { Act } from "../parts/dialog.js";
-import { Badge, Cluster, Link, Marked, Prose, isolated, toneOf, useRights } from "../parts/parts.js";
+import { Badge, Cluster, Link, Manual, Marked, Prose, isolated, toneOf, useRights } from "../parts/parts.js";
 import { usePages } from "../parts/table.js";
 import { remediesOf } from "../actions/remedies.js";
 
@@ -169,7 +169,7 @@ function Alert({ alert }) {
     </p>
     ${remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${remedy} /></p>`}
     ${silent && html`<p class="remedy muted"><${Prose} text=${restartAdvice} /></p>`}
-    <div class="tools remedies">${remedies.map(button)}</div>
+    <div class="tools remedies">${remedies.map(button)}<${Manual} link="reference/alerts#${alert.code}" /></div>
     ${details}
   `;
 }
