@@ -66,7 +66,9 @@ func TestGuessesAreTrue(t *testing.T) {
 		}
 
 		for _, line := range known.meant {
-			command, rest, _ := Command("test").Find(strings.Fields(line))
+			root := Command("test")
+			root.InitDefaultHelpCmd()
+			command, rest, _ := root.Find(strings.Fields(line))
 			if onlyGroups(command) || !strings.HasPrefix("holdfast "+line, command.CommandPath()) {
 				t.Errorf("%s is not the present name of a command", line)
 			}

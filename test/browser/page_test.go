@@ -211,6 +211,37 @@ func TestRefusedClient(t *testing.T) {
 	page.Await("main", `Available to clients.*% full`)
 }
 
+// TestManual follows the links to the manual from a dialog, an alert and the top of the page.
+func TestManual(t *testing.T) {
+	site := startSite(t, calmTick)
+	page := site.open(site.Nodes[0])
+	addressIn := func(selector string) (address string) {
+		page.Await(selector+" a.manual", "Manual")
+		page.Eval(`return document.querySelector("`+selector+` a.manual").href`, &address)
+		return address
+	}
+
+	contents := addressIn("header")
+	page.follow("Overview", "Put in standby node b")
+	ofDialog := addressIn("dialog")
+	page.Audit("dialog-with-manual")
+	page.confirm("standby b", "Standby", "can be stopped")
+	ofAlert := addressIn(".alerts")
+	page.Audit("alert-with-manual")
+
+	page.Open(ofAlert)
+	page.Await(":target + blockquote", "is in standby")
+	page.Open(ofDialog)
+	page.Await(":target", "Reboot or repair a node")
+	page.Audit("manual-section")
+
+	page.Open(contents)
+	page.Audit("manual-contents")
+	page.Click("How Holdfast works")
+	page.Await("h1", "How Holdfast works")
+	page.Audit("manual-pictures")
+}
+
 // TestSuggestion follows the suggestion of delegations. A real one takes an hour, so the test adds
 // it to the status that the page receives.
 func TestSuggestion(t *testing.T) {

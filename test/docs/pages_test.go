@@ -42,8 +42,8 @@ func documents(t *testing.T) map[string]string {
 	return all
 }
 
-// pagesWithCommands returns the pages whose commands this package runs, in the order of their names.
-// It leaves out those that name a test in the lab.
+// pagesWithCommands returns the pages whose commands this package runs, in the order of their
+// names. It leaves out those that name a test in the lab.
 func pagesWithCommands(t *testing.T) []string {
 	t.Helper()
 	var pages []string

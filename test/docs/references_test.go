@@ -39,8 +39,8 @@ func sources(t *testing.T) map[string]string {
 	return all
 }
 
-// TestReferences checks the places where messages, comments, scripts and the web page name a part of
-// the manual.
+// TestReferences checks the places where messages, comments, scripts and the web page name a part
+// of the manual.
 func TestReferences(t *testing.T) {
 	link := regexp.MustCompile(`(?:holdfast help |manual: "|Manual\} link=")([a-z-]+/[a-z0-9#-]*[a-z0-9])`)
 	file := regexp.MustCompile(`\bdocs/[a-z/-]+\.md`)

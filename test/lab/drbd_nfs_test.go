@@ -114,8 +114,8 @@ groups:
 `
 
 // TestDRBDKernelServer runs the kernel's NFS server through its agents, as described in
-// docs/failover-groups/migrate-from-pacemaker.md. Clients reclaim their locks; NFSv3 clients do so when
-// their rpc.statd is notified.
+// docs/failover-groups/migrate-from-pacemaker.md. Clients reclaim their locks; NFSv3 clients do so
+// when their rpc.statd is notified.
 func TestDRBDKernelServer(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
 		t.Fatal("the package nfs-kernel-server is not installed")

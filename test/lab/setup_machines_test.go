@@ -88,7 +88,8 @@ status) read threads </proc/fs/nfsd/threads; [ $threads != 0 ] && echo running |
 esac
 `
 
-// setup runs a page of docs/failover-groups on the machines d1 and d2, which the page calls a and b.
+// setup runs a page of docs/failover-groups on the machines d1 and d2, which the page calls a and
+// b.
 type setup struct {
 	kernelPair
 	page   string            // the path of its file

@@ -63,7 +63,8 @@ func (s *setup) setResyncRate(rate int) {
 		drbdsetup disk-options 0 --resync-rate=%[1]dK; drbdsetup show r0 | grep 'resync-rate\s*%[1]dk'`, rate))
 }
 
-// TestHeartbeatSetup follows docs/failover-groups/drbd-heartbeat.md from a running Heartbeat and back.
+// TestHeartbeatSetup follows docs/failover-groups/drbd-heartbeat.md from a running Heartbeat and
+// back.
 func TestHeartbeatSetup(t *testing.T) {
 	site := newSetup(t, "drbd-heartbeat.md", "ecs-nfs-master", "ecs-nfs-slave", "drbdadm",
 		"/usr/libexec/heartbeat/heartbeat", "fence_virsh", "sshd", "ssh")
@@ -240,7 +241,8 @@ backend nfs_backend
 const healthCheck = `option httpchk GET /health/main
 default-server port 7421 inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions`
 
-// TestPacemakerSetup follows docs/failover-groups/drbd-pacemaker.md from a running Pacemaker and back.
+// TestPacemakerSetup follows docs/failover-groups/drbd-pacemaker.md from a running Pacemaker and
+// back.
 func TestPacemakerSetup(t *testing.T) {
 	site := newSetup(t, "drbd-pacemaker.md", "alpha", "delta", "drbdadm", "pacemakerd", "corosync", "crm", "haproxy")
 	site.changes = append(site.changes,
@@ -359,7 +361,8 @@ pcs property set stonith-enabled=false`
 
 const sharedDiskMount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"
 
-// prepareSharedDisk follows docs/failover-groups/shared-disk.md from a running Pacemaker up to the switch.
+// prepareSharedDisk follows docs/failover-groups/shared-disk.md from a running Pacemaker up to the
+// switch.
 func prepareSharedDisk(t *testing.T) (site *setup, check func()) {
 	site = newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync",
 		"pcs", "crm", "fence_virsh", "sshd", "ssh")
@@ -409,7 +412,8 @@ func TestSharedDiskUndo(t *testing.T) {
 	check()
 }
 
-// TestSharedDiskSetup follows docs/failover-groups/shared-disk.md from a running Pacemaker and back.
+// TestSharedDiskSetup follows docs/failover-groups/shared-disk.md from a running Pacemaker and
+// back.
 func TestSharedDiskSetup(t *testing.T) {
 	site, check := prepareSharedDisk(t)
 	site.switchMounted()

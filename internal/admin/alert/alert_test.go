@@ -1,9 +1,7 @@
 package alert
 
 import (
-	"fmt"
 	"maps"
-	"os"
 	"regexp"
 	"slices"
 	"strings"

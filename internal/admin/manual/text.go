@@ -73,8 +73,9 @@ func cutSection(page, name string) (text string, found bool) {
 }
 
 var (
-	// linkOrCode matches a link or a picture. Its groups are the text, and either the destination or
-	// the label of a definition. It also matches code, so that nothing in there is taken for a link.
+	// linkOrCode matches a link or a picture. Its groups are the text, and either the destination
+	// or the label of a definition. It also matches code, so that nothing in there is taken for a
+	// link.
 	linkOrCode = regexp.MustCompile("(?s)```.*?```|`[^`]*`|" + `!?\[([^\]]+)\](?:\(([^)\s]+)\)|\[(\w+)\])`)
 	// definition matches a line that gives a label its destination.
 	definition = regexp.MustCompile(`(?m)^\[(\w+)\]: (\S+)\n`)
@@ -93,14 +94,14 @@ func definitionsIn(page string) map[string]string {
 // where the numbers lead, starting with 1.
 func numberLinks(file, text string, definitions map[string]string) (numbered string, notes []string) {
 	text = definition.ReplaceAllString(text, "")
-	numbered = linkOrCode.ReplaceAllStringFunc(text, func(found string) string {
-		if strings.HasPrefix(found, "`") {
-			return found
+	numbered = linkOrCode.ReplaceAllStringFunc(text, func(markup string) string {
+		if strings.HasPrefix(markup, "`") {
+			return markup
 		}
 
-		match := linkOrCode.FindStringSubmatch(found)
+		match := linkOrCode.FindStringSubmatch(markup)
 		words, destination, label := match[1], match[2], match[3]
-		if strings.HasPrefix(found, "!") {
+		if strings.HasPrefix(markup, "!") {
 			return "(Picture: " + words + ")"
 		}
 		if label != "" {

@@ -279,6 +279,28 @@ func TestFiles(t *testing.T) {
 	}
 }
 
+// TestManual reads the manual without logging in.
+func TestManual(t *testing.T) {
+	s := newSite(t)
+	for path, want := range map[string]string{
+		"/manual/":                 "text/html",
+		"/manual/guide/mount.html": "text/html",
+		"/manual/manual.css":       "text/css",
+		"/manual/images/write.svg": "image/svg",
+	} {
+		response := s.send("GET "+path, "", nil)
+		if kind := response.Header().Get("Content-Type"); response.Code != http.StatusOK || !strings.Contains(kind, want) {
+			t.Errorf("GET %s: got status %d and %s, want 200 and %s", path, response.Code, kind, want)
+		}
+	}
+
+	for _, pattern := range []string{"GET /manual/guide/", "GET /manual/guide/mount.md", "POST /manual/index.html"} {
+		if response := s.send(pattern, "", nil); response.Code != http.StatusNotFound {
+			t.Errorf("%s: got status %d, want 404", pattern, response.Code)
+		}
+	}
+}
+
 // issuer is a cluster's certificate authority.
 type issuer struct {
 	*identity.CA

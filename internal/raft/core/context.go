@@ -174,8 +174,8 @@ type order struct {
 	// join identifies that member's place in the chain, and acked is the last index that it has
 	// acknowledged. Both are 0 if it may get the entries from elsewhere too.
 	join, acked uint64
-	// sums becomes the context of the MsgPassed. It is the digest of the MsgApp that the order stands
-	// for, followed by that message's own context.
+	// sums becomes the context of the MsgPassed. It is the digest of the MsgApp that the order
+	// stands for, followed by that message's own context.
 	sums []byte
 }
 
