@@ -68,6 +68,7 @@ func TestPackage(t *testing.T) {
 			"/usr/share/fish/vendor_completions.d/holdfast.fish",
 			"/usr/share/doc/holdfast/copyright", unitPath, "/usr/lib/firewalld/services/holdfast.xml",
 			"/usr/lib/firewalld/services/holdfast-nfs.xml",
+			"/usr/share/doc/holdfast/manual/index.html", "/usr/share/doc/holdfast/manual/guide/symptoms.html",
 		} {
 			if got := debian.run("stat", "--format=%U %G %a", name); got != "root root 644\n" {
 				t.Errorf("%s has owner, group and mode %q, want root root 644", name, got)

@@ -49,8 +49,9 @@ extent() {
 # that the record itself can be committed.
 product() {
 	{
-		git ls-files -z -c -o --exclude-standard -- client cloud cmd csi deploy examples internal packaging holdfast.go go.mod go.sum \
+		git ls-files -z -c -o --exclude-standard -- client cloud cmd csi deploy examples internal packaging go.mod go.sum \
 			':!*_test.go' ':!*/testdata/*' ':!*DESIGN.md' ':!*README.md' | LC_ALL=C sort -z | xargs -0 sha256sum
+		grep -v '^const Release = ' holdfast.go # so that a release candidate's results count for the release
 		sed -nE '/^GOFLAGS=/p; /^(build|manual|licenses|package|image|changelog|pack)\(\) /,/^[})]$/p' dev
 	} | sha256sum | cut -c-8
 }

@@ -1,10 +1,5 @@
-# Publishes a tag as a GitHub release, and its images and chart in the repository's registry.
-# The manual goes to GitHub Pages: choose "GitHub Actions" as their source in the repository's
-# settings, and let the environment "github-pages" deploy from tags.
-#
-# The environment "release" needs the secret HOLDFAST_SECRET_KEY: an OpenPGP key without a
-# passphrase, as `gpg --armor --export-secret-keys` prints it. Its variable HOLDFAST_MAINTAINER
-# ("NAME <ADDRESS>") becomes the packages' maintainer.
+# Publishes a tag as a GitHub release, its images and chart in the repository's registry, and the
+# manual on GitHub Pages. docs/design/publish-a-release.md says how to set that up.
 name: Release
 
 on:

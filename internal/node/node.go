@@ -1047,8 +1047,11 @@ func (n *Node) resources() resources.Sample {
 	return resources.OS()
 }
 
-// exposingExports returns the exports of the kernel's NFS server that give away the node's keys.
+// exposingExports returns the exports of the kernel's NFS server that give away the cluster's keys.
 func (n *Node) exposingExports() []string {
+	if n.id.Role == identity.RoleWitness {
+		return nil // it does not have them
+	}
 	if n.tuning.Exposing != nil {
 		return n.tuning.Exposing()
 	}

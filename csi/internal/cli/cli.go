@@ -2,6 +2,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -48,6 +49,9 @@ Exit code: 0 after a signal, 2 if the command line or a file is invalid, 1 other
 		SilenceErrors: true,
 	}
 	root.AddCommand(newController(opts), newNode(opts), newRelay(opts))
+	for _, command := range append(root.Commands(), root) {
+		command.Long = cmp.Or(command.Long, command.Short) + "\n\nManual: holdfast help clouds/helm-chart#the-parts"
+	}
 	root.SetArgs(args)
 	root.SetOut(out)
 	root.SetErr(errOut)

@@ -543,7 +543,7 @@ var rules = []Rule{
 		Meaning: "that server exports a part of the file system that has the node's data directory. Its clients " +
 			"can leave the export, read the keys, and act as the cluster's administrators",
 		Action: "turn that server off permanently, or " +
-			"[move the data directory](../migration/migrate-an-nfs-server.md#protect-the-clusters-keys). " +
+			"[move the data directory](../migration/migrate-an-nfs-server.md#if-a-nodes-keys-are-exposed). " +
 			"Then [replace the keys](../how-to/replace-the-keys.md), unless you trust all of its clients",
 	},
 	{
@@ -1051,7 +1051,8 @@ var rules = []Rule{
 		Code: "authority-expiring", Severity: api.SeverityAttention, find: authorityExpiring, Benign: true,
 		Message: "the cluster's certificate authority expires on DATE",
 		Meaning: "less than a year of its 20 years is left. Afterward, the nodes cannot connect to each other",
-		Action:  "[replace the keys](../how-to/replace-the-keys.md) with `holdfast cert rotate`",
+		Action: "[replace the keys](../how-to/replace-the-keys.md) with `holdfast cert rotate`. " +
+			"If it has expired already, set the clocks of all nodes back until that is done",
 	},
 	{
 		Code: "rotation-unfinished", Severity: api.SeverityAttention, find: rotationUnfinished, Benign: true,

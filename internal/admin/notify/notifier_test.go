@@ -360,6 +360,19 @@ func TestSubjectNamesTheNews(t *testing.T) {
 	}
 }
 
+func TestAlertsLinkToTheManual(t *testing.T) {
+	for page, want := range map[string]string{
+		"https://b:7423/": "  Manual: https://b:7423/manual/reference/alerts.html#backup-failed\n",
+		"":                "  Manual: `holdfast help reference/alerts#backup-failed`\n",
+	} {
+		message := api.Notification{Begun: []api.Alert{{Code: "backup-failed", Volume: "main"}}}
+		compose(&message, page)
+		if !strings.Contains(message.Text, want) {
+			t.Errorf("with the web page %q: got %q, want %q in it", page, message.Text, want)
+		}
+	}
+}
+
 func TestRanks(t *testing.T) {
 	for i, s := range config.ChannelSeverities {
 		if rank(s) != i+1 {

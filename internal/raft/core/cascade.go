@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/wal"
 )
 
 // cascade makes a stream of entries leave the leader once, instead of once for each follower
@@ -152,7 +153,9 @@ func (cs *cascade) divert(msg *raftpb.Message) bool {
 	if at < 1 || cs.chain[at].broken {
 		return false
 	}
-	if len(msg.Entries) == 0 || cs.ending {
+
+	// An order needs a digest, which cannot be computed for entries that have left the log's cache.
+	if len(msg.Entries) == 0 || cs.ending || wal.IsOutline(msg.Entries) {
 		msg.RejectHint = mayBeEarly // it may overtake entries that are still in the chain
 		return false
 	}

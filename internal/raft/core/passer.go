@@ -254,13 +254,16 @@ func (p *passer) entries(first, last, term uint64) []raftpb.Entry {
 // stepPassed processes a MsgPassed as the MsgApp that it stands for. The message shows neither that
 // the leader is alive nor that its sender has lost the leader, so it affects no timer.
 func (c *Core) stepPassed(msg raftpb.Message) {
+	upstream := msg.From
 	msg.Type = raftpb.MsgApp
 	msg.From = msg.RejectHint
 	if c.isBlank() || !c.passer.follows(msg.From, msg.Term) {
 		return
 	}
 	if intact := unseal(&msg); !intact {
-		// The leader takes this for a broken link, and sends the entries itself.
+		// The leader takes the gap for a broken link, and sends the entries itself.
+		c.cfg.Logger.Warn("dropped damaged entries; the memory of the member that has passed them on may be faulty",
+			"member", upstream, "after", msg.Index)
 		return
 	}
 

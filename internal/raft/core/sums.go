@@ -106,7 +106,7 @@ func (cs *checksums) digest(msg *raftpb.Message) uint32 {
 }
 
 // sealedContext returns the context with which a MsgApp travels through a cascade: its digest, and
-// then its own context.
+// then its own context. The entries must have their data (see wal.IsOutline).
 //
 // TLS protects each hop, but not the memory of the follower between two hops. Without the digest,
 // faulty memory there would damage a majority of the copies in the same way.

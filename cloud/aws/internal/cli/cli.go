@@ -134,6 +134,17 @@ Exit code: 0 on success, 1 on failure, 2 if the command line is invalid, 3 if a 
 		SilenceUsage:  true,
 	}
 
-	root.AddCommand(newBoot(), newWatch(), newPolicy(), newCheck())
-	return root
+	root.AddCommand(
+		withManual(newBoot(), "holdfast help failover-groups/cloud-disk#write-the-boot-script"),
+		withManual(newWatch(), "holdfast help failover-groups/cloud-disk#if-the-instance-runs-but-nfs-does-not"),
+		withManual(newPolicy(), "holdfast help clouds/move-addresses-in-a-cloud#permissions"),
+		withManual(newCheck(), "holdfast help clouds/move-addresses-in-a-cloud#permissions"),
+	)
+	return withManual(root, "holdfast help clouds/move-addresses-in-a-cloud#aws")
+}
+
+// withManual ends a command's description with the way to its place in the manual.
+func withManual(command *cobra.Command, way string) *cobra.Command {
+	command.Long += "\n\nManual: " + way
+	return command
 }
