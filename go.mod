@@ -2,7 +2,7 @@ module holdfast
 
 go 1.26.0
 
-toolchain go1.26.10
+toolchain go1.26.12
 
 require (
 	github.com/anishathalye/porcupine v1.3.1

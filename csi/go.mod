@@ -2,7 +2,7 @@ module holdfast/csi
 
 go 1.26.0
 
-toolchain go1.26.10
+toolchain go1.26.12
 
 require (
 	github.com/container-storage-interface/spec v1.13.0

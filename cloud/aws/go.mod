@@ -2,7 +2,7 @@ module holdfast/cloud/aws
 
 go 1.26.0
 
-toolchain go1.26.10
+toolchain go1.26.12
 
 require (
 	github.com/aws/aws-sdk-go-v2 v1.51.1

@@ -16,7 +16,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/node"
 	"holdfast/internal/storage/vfs"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -122,13 +121,14 @@ func TestAlertsOnRemovedNode(t *testing.T) {
 func TestAlertsOnExposedKeys(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		var exported atomic.Bool
-		exposing := func() []string {
+		tuning := nodetest.SmallLogs
+		tuning.Exposing = func() []string {
 			if exported.Load() {
 				return []string{"/srv"}
 			}
 			return nil
 		}
-		c := nodetest.New(t, nodetest.Options{Tuning: node.Tuning{Exposing: exposing}})
+		c := nodetest.New(t, nodetest.Options{Tuning: tuning})
 
 		exported.Store(true)
 		c.ExpectAlert(c.Nodes[0], "keys-exposed", "holdfast cert rotate")
