@@ -3,7 +3,7 @@
 record=docs/design/qualification.md
 
 # The parts, with the most likely to fail first. Those of test-long follow.
-qualification="simulator endurance standard power-cuts fuzz speed $parts"
+qualification="simulator life endurance standard power-cuts fuzz speed $parts"
 
 run_qualification_part() {
 	case $1 in
@@ -11,6 +11,7 @@ run_qualification_part() {
 	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
 	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h ;;
 	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;
+	life) ./dev life 2000 ;;
 	fuzz) ./dev fuzz ;;
 	speed) compare_speed ;;
 	*) ./dev test-long "$1" ;;
@@ -38,6 +39,7 @@ extent() {
 	case $1 in
 	endurance | power-cuts) sed -n 's/.*in all: //p' "$2" | paste -sd, | sed 's/,\([^ ]\)/, \1/g' ;;
 	simulator) sed -n 's/^\([0-9]* seeds\) in .*, \([0-9.]* simulated hours\), \([0-9]* calls\).*/\1, \2, \3/p' "$2" | tail -1 ;;
+	life) echo "$((5 * $(grep -c '^seeds .*: ok$' "$2"))) histories" ;;
 	fuzz) echo "$(grep -c '^== ' "$2") targets for 20 s each" ;;
 	speed) echo "$(sed -n '/^| ratio of the rates /,/^$/p' "$2" | grep -c '^| [a-z0-9-]*, ') workloads" ;;
 	standard | long | race | aws) echo "$(grep -c '^ok ' "$2") packages" ;;
