@@ -52,7 +52,8 @@ func TestWrongLinks(t *testing.T) {
 	} {
 		out, problem, code := runHelp(t, "help", link)
 		if code != ExitUsage || out != "" || !strings.Contains(problem, want) {
-			t.Errorf("help %s: got exit code %d, %q and %q, want %d and the error %q", link, code, out, problem, ExitUsage, want)
+			t.Errorf("help %s: got exit code %d, %q and %q, want %d and the error %q",
+				link, code, out, problem, ExitUsage, want)
 		}
 	}
 }

@@ -203,7 +203,8 @@ func (m *machine) refuseExposedKeys() error {
 	}
 	return fmt.Errorf("nothing was done: the kernel's NFS server exports %s from the file system that has %s, "+
 		"so its clients could read the cluster's keys. Give the data directory a file system of its own, or "+
-		"turn that server off permanently (see `holdfast help migration/migrate-an-nfs-server#protect-the-clusters-keys`)",
+		"turn that server off permanently "+
+		"(see `holdfast help migration/migrate-an-nfs-server#protect-the-clusters-keys`)",
 		api.List(exports), dir)
 }
 

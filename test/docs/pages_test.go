@@ -133,7 +133,8 @@ func TestGuideStandsAlone(t *testing.T) {
 	}
 
 	if words == 0 || words > eveningWords {
-		t.Errorf("the guide has %d words, want at most %d: say less, or move a topic to docs/how-to", words, eveningWords)
+		t.Errorf("the guide has %d words, want at most %d: say less, or move a topic to docs/how-to",
+			words, eveningWords)
 	}
 }
 

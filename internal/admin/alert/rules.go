@@ -239,7 +239,8 @@ var rules = []Rule{
 			"them through again. It is still running, or was interrupted",
 		Action: "wait for the command. " +
 			"If it has ended, " +
-			"[finish or undo the switch](../migration/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
+			"[finish or undo the switch](../migration/migrate-an-nfs-server.md#finish-or-undo-the-switch) " +
+			"on that machine",
 	},
 	{
 		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, DetectedByLeader: true,

@@ -289,7 +289,8 @@ func TestManual(t *testing.T) {
 		"/manual/images/write.svg": "image/svg",
 	} {
 		response := s.send("GET "+path, "", nil)
-		if kind := response.Header().Get("Content-Type"); response.Code != http.StatusOK || !strings.Contains(kind, want) {
+		kind := response.Header().Get("Content-Type")
+		if response.Code != http.StatusOK || !strings.Contains(kind, want) {
 			t.Errorf("GET %s: got status %d and %s, want 200 and %s", path, response.Code, kind, want)
 		}
 	}
