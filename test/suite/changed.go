@@ -128,7 +128,7 @@ func anyIn(dirs []string, set map[string]bool) bool {
 // scanners lists the packages whose tests read files by a pattern, and not by their names.
 var scanners = map[string]*regexp.Regexp{
 	"test/policy":           regexp.MustCompile(`.`),
-	"test/docs":             regexp.MustCompile(`\.(md|js)$`),
+	"test/docs":             regexp.MustCompile(`\.md$|^internal/admin/web/static/`),
 	"internal/admin/manual": regexp.MustCompile(`\.md$`),
 	"test/deploy":           regexp.MustCompile(`^deploy/`),
 	"internal/admin/alert":  regexp.MustCompile(`_test\.go$`), // TestEveryAlertIsProvoked
