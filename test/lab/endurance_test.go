@@ -251,7 +251,10 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 		expected += "|checkpoint request failed"
 	}
 	if bad := sh(db.t, db.g, "grep -E 'ERROR|FATAL|PANIC' /tmp/log | grep -vE '"+expected+"' | head"); bad != "" {
-		db.t.Errorf("PostgreSQL has logged unexpected errors:\n%s", bad)
+		// For some errors, only the next line has the file and the cause.
+		first, _, _ := strings.Cut(bad, "\n")
+		detail := sh(db.t, db.g, "grep -A 3 -F -f - /tmp/log <<'END'\n"+first+"\nEND")
+		db.t.Errorf("PostgreSQL has logged unexpected errors:\n%s\nThe first, with its details:\n%s", bad, detail)
 	}
 	return found
 }
