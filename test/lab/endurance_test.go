@@ -250,10 +250,12 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 	if sh(db.t, db.g, "grep -m1 'No space left' /tmp/log || true") != "" {
 		expected += "|checkpoint request failed"
 	}
-	if bad := sh(db.t, db.g, "grep -E 'ERROR|FATAL|PANIC' /tmp/log | grep -vE '"+expected+"' | head"); bad != "" {
-		// For some errors, only the next line has the file and the cause.
-		first, _, _ := strings.Cut(bad, "\n")
-		detail := sh(db.t, db.g, "grep -A 3 -F -f - /tmp/log <<'END'\n"+first+"\nEND")
+
+	// If a checkpoint cannot extend pg_subtrans or pg_xact, only the next line has the cause.
+	const logged = `sed '/could not access status of transaction/{N;s/\n/ /}' /tmp/log | grep -E 'ERROR|FATAL|PANIC'`
+	if bad := sh(db.t, db.g, logged+" | grep -vE '"+expected+"' | head"); bad != "" {
+		first, _, _ := strings.Cut(bad, "]") // its time and process
+		detail := sh(db.t, db.g, "grep -A 3 -F '"+first+"' /tmp/log")
 		db.t.Errorf("PostgreSQL has logged unexpected errors:\n%s\nThe first, with its details:\n%s", bad, detail)
 	}
 	return found
