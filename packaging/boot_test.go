@@ -152,6 +152,12 @@ func compareFindings(t *testing.T, console string, want map[string]string) {
 	t.Helper()
 	got := make(map[string]string)
 	for line := range strings.Lines(console) {
+		// The console is a terminal, so a slow command shows its progress there, and erases it.
+		const eraseLine = "\x1b[K"
+		if i := strings.LastIndex(line, eraseLine); i >= 0 {
+			line = line[i+len(eraseLine):]
+		}
+
 		if finding, ok := strings.CutPrefix(strings.TrimSpace(line), "check "); ok {
 			name, value, _ := strings.Cut(finding, ":")
 			got[name] = strings.TrimSpace(value)
