@@ -157,6 +157,66 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	unmount(t, guest, "/mnt")
 }
 
+// TestStricterExportRecallsDelegations takes a file away from a client that reads it under a
+// delegation, and would therefore never ask the server again.
+func TestStricterExportRecallsDelegations(t *testing.T) {
+	t.Parallel()
+	const (
+		network   = "10.94.0.0/15"
+		mountData = "mount -t nfs -o vers=4.2 " + clusterAddr + ":/data /mnt; "
+		file      = "/mnt/private/file"
+	)
+	for name, change := range map[string][]string{
+		"squashing":     {"export", "set", clusterVolume, "/data", "--client", network + ":ro,root_squash"},
+		"nested export": {"export", "add", clusterVolume, "/data/private", "--client", "192.0.2.1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cluster, guests := startCluster(t, ForTest(t), 1)
+			guest := guests[0]
+
+			sh(t, guest, mountData+"mkdir /mnt/private; echo secret >"+file+"; chmod 600 "+file+"; umount /mnt")
+			command(t, cluster.Nodes[0], "export", "set", clusterVolume, "/data", "--client", network+":ro,no_root_squash")
+
+			await := func(what string, done func() bool) {
+				t.Helper()
+				ctx, cancel := context.WithTimeout(t.Context(), longWait)
+				defer cancel()
+				_, err := cluster.AwaitStatus(ctx, what, func(*api.VolumeStatus) bool { return done() })
+				mustAll(t, err)
+			}
+
+			sh(t, guest, mountData)
+			await("a delegation", func() bool {
+				sh(t, guest, "cat "+file)
+				return delegationCount(t, cluster) > 0
+			})
+			// An open file keeps Linux from returning the delegation by itself.
+			sh(t, guest, "sleep 1000 <"+file+" >/dev/null 2>&1 & echo $! >/tmp/reader")
+
+			command(t, cluster.Nodes[0], change...)
+			await("no delegations", func() bool { return delegationCount(t, cluster) == 0 })
+			if out := sh(t, guest, "cat "+file+" 2>&1 || true"); strings.Contains(out, "secret") {
+				t.Errorf("the client can still read the file: got %q, want an error", out)
+			}
+			sh(t, guest, "kill $(cat /tmp/reader)")
+		})
+	}
+}
+
+// delegationCount returns the number of delegations that clients hold.
+func delegationCount(t *testing.T, cluster *Cluster) (count int) {
+	t.Helper()
+	locks, err := cluster.Nodes[0].api.Locks(t.Context(), clusterVolume)
+	mustAll(t, err)
+
+	for _, lock := range locks {
+		if lock.Kind == "delegation" {
+			count++
+		}
+	}
+	return count
+}
+
 // timedReturns returns how many of the DELEGRETURNs for the given number of files can be due to
 // Linux's timer, which runs with its renewals. Any others must count against the server.
 func timedReturns(returns float64, files int, elapsed time.Duration) float64 {

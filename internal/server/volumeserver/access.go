@@ -33,6 +33,7 @@ type access struct {
 	readOnly atomic.Pointer[map[uint32]bool]
 	// opensAudited holds the IDs of the exports whose opens the audit log records.
 	opensAudited atomic.Pointer[map[uint32]bool]
+	restrictions restrictions
 }
 
 // newAccess loads the host names that were last resolved for the volume.
@@ -65,6 +66,7 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 
 	a.readOnly.Store(&readOnly)
 	a.opensAudited.Store(&opensAudited)
+	a.restrictions.note(a.exports.Exports(), table)
 	return a.exports.Set(table)
 }
 
@@ -75,14 +77,20 @@ func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[ex
 // auditsOpens reports whether an export's opens are recorded, which a delegation would hide.
 func (a *access) auditsOpens(export uint32) bool { return (*a.opensAudited.Load())[export] }
 
+// needsOpens reports whether the server has to see every open in an export, whatever the volume's
+// setting for delegations.
+func (a *access) needsOpens(export uint32) bool {
+	return a.auditsOpens(export) || a.restrictions.isRecent(export)
+}
+
 // delegates reports whether clients may get delegations for the files of an export.
 func (a *access) delegates(export uint32) bool {
-	return a.spec.Load().Delegates(a.unwritable(export)) && !a.auditsOpens(export)
+	return a.spec.Load().Delegates(a.unwritable(export)) && !a.needsOpens(export)
 }
 
 // delegatesOld reports whether clients may get delegations for the old files of an export.
 func (a *access) delegatesOld(export uint32) bool {
-	return a.spec.Load().Delegations == config.DelegationsOld && !a.auditsOpens(export)
+	return a.spec.Load().Delegations == config.DelegationsOld && !a.needsOpens(export)
 }
 
 // couldDelegateOld reports whether an export has no delegations only because they are off by
