@@ -162,12 +162,13 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 func TestStricterExportRecallsDelegations(t *testing.T) {
 	t.Parallel()
 	const (
-		network   = "10.94.0.0/15"
+		lenient   = "10.94.0.0/15:ro,no_root_squash"
 		mountData = "mount -t nfs -o vers=4.2 " + clusterAddr + ":/data /mnt; "
 		file      = "/mnt/private/file"
 	)
 	for name, change := range map[string][]string{
-		"squashing":     {"export", "set", clusterVolume, "/data", "--client", network + ":ro,root_squash"},
+		"squashing":     {"export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,root_squash"},
+		"TLS":           {"export", "set", clusterVolume, "/data", "--client", lenient + ",xprtsec=tls"},
 		"nested export": {"export", "add", clusterVolume, "/data/private", "--client", "192.0.2.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -175,7 +176,7 @@ func TestStricterExportRecallsDelegations(t *testing.T) {
 			guest := guests[0]
 
 			sh(t, guest, mountData+"mkdir /mnt/private; echo secret >"+file+"; chmod 600 "+file+"; umount /mnt")
-			command(t, cluster.Nodes[0], "export", "set", clusterVolume, "/data", "--client", network+":ro,no_root_squash")
+			command(t, cluster.Nodes[0], "export", "set", clusterVolume, "/data", "--client", lenient)
 
 			await := func(what string, done func() bool) {
 				t.Helper()

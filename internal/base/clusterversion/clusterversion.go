@@ -193,3 +193,7 @@ const Cascade = release12
 // SuggestedDelegations adds the item delegations to the checklist. While it is dismissed, a node of
 // release 1.1 would refuse to dismiss any other.
 const SuggestedDelegations = release12
+
+// UnprotectedClaims revokes a recalled delegation whose holder cannot return it, because it lacks
+// the flavor or the transport that the export has come to demand.
+const UnprotectedClaims = release12

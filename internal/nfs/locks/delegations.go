@@ -264,6 +264,12 @@ func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) 
 	return status
 }
 
+// IsRecalled reports whether sid names a delegation that is being recalled.
+func (t *Delegations) IsRecalled(sid StateID) bool {
+	delegation := t.byID[sid.Counter()]
+	return delegation != nil && delegation.phase == recalled
+}
+
 // Recall starts the recall of a delegation. It does nothing unless the delegation is held and not
 // yet recalled.
 func (t *Delegations) Recall(kv KV, id uint64) {

@@ -158,11 +158,7 @@ func maySwitchBack(tx *volume.Tx) bool {
 // and goes on using the delegation. The delegation is therefore revoked.
 func (c *compound) revokeIfClaimRefused(status nfsstatus.Status) nfsstatus.Status {
 	open := &c.args.open
-	refused := status == nfsstatus.ErrStale || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
-	if !refused || open.claim != claimDelegCurFH || c.cur.unprotected {
-		return status
-	}
-	if c.tx.Version() < clusterversion.OldFileDelegations {
+	if open.claim != claimDelegCurFH || !c.refusesClaim(status) {
 		return status
 	}
 
@@ -177,6 +173,23 @@ func (c *compound) revokeIfClaimRefused(status nfsstatus.Status) nfsstatus.Statu
 	dropped := delegations.RevokeUnreturnable(&c.kv, open.delegation)
 	c.addDropResult(&dropped)
 	return nfsstatus.ErrDelegRevoked
+}
+
+// refusesClaim reports whether an OPEN under a delegation has failed with a status that the holder
+// cannot overcome.
+func (c *compound) refusesClaim(status nfsstatus.Status) bool {
+	version := c.tx.Version()
+	if !c.cur.unprotected {
+		refused := status == nfsstatus.ErrStale || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
+		return refused && version >= clusterversion.OldFileDelegations
+	}
+
+	// The export demands more than when it granted the delegation. Such a request may be forged, so
+	// it can end only a delegation that has to end anyway.
+	if status != nfsstatus.ErrWrongSec || version < clusterversion.UnprotectedClaims {
+		return false
+	}
+	return c.program.table.Delegations.IsRecalled(c.args.open.delegation)
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -208,6 +209,31 @@ func TestReturnOfADelegation(t *testing.T) {
 	a.want(nfsstatus.ErrBadStateID, putfh(fh), delegReturn(sid))
 	a.want(nfsstatus.ErrBadStateID, putfh(dir), claim)
 	b.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))
+}
+
+// A holder that lacks the flavor which its export has come to demand cannot report its opens, and
+// would go on using the delegation.
+func TestUnprotectedClaimEndsARecalledDelegation(t *testing.T) {
+	s := newServer(t)
+	a, b := s.newClient("a"), s.newClient("b")
+	fh := a.create("f", "content")
+	sid := a.reader(t, "f")
+	claim := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
+	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{OcDelegateStateid: sid}
+
+	s.demand(exportfs.FlavorKrb5)
+	a.want(nfsstatus.ErrWrongSec, putfh(fh), claim)
+
+	for _, command := range recallCommands(s.program.table.Delegations.Held(0 /* all clients */)) {
+		s.apply(commandEntry(command))
+	}
+	b.want(nfsstatus.ErrWrongSec, putfh(fh), claim)
+	a.want(nfsstatus.ErrDelegRevoked, putfh(fh), claim)
+
+	res := a.ok(testStateidOp(sid))
+	if got := nfsstatus.Status(statusCodesOf(res[0])[0]); got != nfsstatus.ErrDelegRevoked {
+		t.Errorf("TEST_STATEID: got %v, want NFS4ERR_DELEG_REVOKED", got)
+	}
 }
 
 // A file removed by the delegation's holder exists until the delegation is returned, because
