@@ -28,6 +28,7 @@ type Drive struct {
 	mountPoint string // "" unless it is mounted
 	hangs      bool
 	fails      bool
+	failures   int // the number of calls of Fail
 }
 
 // Drives is the storage of a node's machine: its Drives, and the system's disk, which has all other
@@ -118,10 +119,12 @@ func (d *Drive) setHangs(hangs bool) {
 	d.drives.changed.Signal()
 }
 
-// Fail loses what was not flushed, and makes all access fail until the drive is mounted again.
+// Fail loses what was not flushed, and makes all access fail until the drive is mounted again. The
+// logs and stores that are open fail for good, as files of the failed mount do.
 func (d *Drive) Fail() error {
 	d.drives.mu.Lock()
 	d.fails = true
+	d.failures++
 	mountPoint := d.mountPoint
 	d.drives.mu.Unlock()
 
@@ -143,6 +146,12 @@ func (d *Drive) Fails() bool {
 	d.drives.mu.Lock()
 	defer d.drives.mu.Unlock()
 	return d.fails
+}
+
+func (d *Drive) failureCount() int {
+	d.drives.mu.Lock()
+	defer d.drives.mu.Unlock()
+	return d.failures
 }
 
 // At returns the drive that has a path, or nil if that is on the system's disk.
@@ -203,6 +212,30 @@ func (a access) toDrive(drive *Drive, path string) error {
 
 	if drive.Fails() {
 		return &os.PathError{Op: "access", Path: path, Err: syscall.EIO}
+	}
+	return nil
+}
+
+// openDir is a directory on a drive whose files a node has open.
+type openDir struct {
+	access access
+	drive  *Drive
+	dir    string
+	// failures is the drive's failureCount when the files were opened.
+	failures int
+}
+
+func (a access) open(drive *Drive, dir string) openDir {
+	return openDir{access: a, drive: drive, dir: dir, failures: drive.failureCount()}
+}
+
+// check waits and fails as the open files do.
+func (o openDir) check() error {
+	if err := o.access.toDrive(o.drive, o.dir); err != nil {
+		return err
+	}
+	if o.drive.failureCount() != o.failures {
+		return &os.PathError{Op: "access", Path: o.dir, Err: syscall.EIO}
 	}
 	return nil
 }

@@ -144,9 +144,7 @@ func (d driveFS) SyncDir(dir string) error {
 // counts; test/sim covers the rest.
 type driveLog struct {
 	slowLog
-	access access
-	drive  *Drive
-	dir    string
+	files openDir
 }
 
 // wrapLog implements node.Tuning.Log for the replica in dir.
@@ -155,11 +153,11 @@ func (a access) wrapLog(dir string, log slowLog) durable.Log {
 	if err != nil || a.drives.At(located) == nil {
 		return log
 	}
-	return driveLog{slowLog: log, access: a, drive: a.drives.At(located), dir: located}
+	return driveLog{slowLog: log, files: a.open(a.drives.At(located), located)}
 }
 
 func (l driveLog) check() error {
-	if err := l.access.toDrive(l.drive, l.dir); err != nil {
+	if err := l.files.check(); err != nil {
 		return fmt.Errorf("%w: %w", wal.ErrFailed, err)
 	}
 	return nil
@@ -185,9 +183,7 @@ func (l driveLog) Sync() error {
 // SyncObjects, or after another kind of change to its object.
 type driveStore struct {
 	store.Store
-	access access
-	drive  *Drive
-	dir    string
+	openDir
 }
 
 // wrapStore implements node.Tuning.Store for a replica on the disk in dir.
@@ -196,10 +192,8 @@ func (a access) wrapStore(dir string, inner store.Store) store.Store {
 	if drive == nil {
 		return inner
 	}
-	return &driveStore{Store: inner, access: a, drive: drive, dir: dir}
+	return &driveStore{Store: inner, openDir: a.open(drive, dir)}
 }
-
-func (s *driveStore) check() error { return s.access.toDrive(s.drive, s.dir) }
 
 func (s *driveStore) flushAll() {
 	s.access.drives.flush(func(change *unflushed) bool { return change.flushedBy == s })
