@@ -91,6 +91,28 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
+// A node of a pair stops when its disk hangs. In a test, its goroutines outlive that until the disk
+// is released, so a power cut still finds it running.
+func TestPowerCutWhileANodeStopsItself(t *testing.T) {
+	cut := func(t *turn) {
+		m := t.someNode()
+		t.hang(m)
+
+		// The command gives the disk something to write.
+		isStopping := func() bool { return strings.Contains(t.on(m, "standby", m.Name).errOut, "no node is running") }
+		for began := time.Now(); !isStopping(); t.sleep(100 * time.Millisecond) {
+			if time.Since(began) > time.Minute {
+				t.fail(ruleTruth, "node %s does not stop", m.Name)
+			}
+		}
+		cutSitePower(t)
+	}
+
+	if result := tell(t, script(twoNodes, action{do: cut})); result.rule != "" {
+		t.Errorf("\n%v", result)
+	}
+}
+
 // leaders returns the nodes that lead the first volume and the cluster.
 func (t *turn) leaders() (ofVolume, ofCluster *machine) {
 	for _, m := range t.dataMachines() {

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/paircontrol"
 	"holdfast/internal/node"
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
@@ -373,7 +374,9 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 		}
 	}
 
+	diskHung := map[*Node]bool{}
 	for _, member := range running {
+		diskHung[member] = member.SystemDisk.Hangs()
 		beforeKill(member)
 		member.run.kill <- errKilled
 	}
@@ -386,7 +389,9 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 
 		// PowerOff closes a node's ports, which may end it before the kill does.
 		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)
-		if err != nil && !crashed {
+		// A real process would have exited by now, but its goroutines here wait for the disk.
+		stoppedItself := diskHung[member] && errors.Is(err, paircontrol.ErrDiskHangs)
+		if err != nil && !crashed && !stoppedItself {
 			c.T.Errorf("node %s has failed: %v; want it to run until it is killed", member.Name, err)
 		}
 	}
