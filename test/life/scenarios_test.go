@@ -91,8 +91,8 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// A node of a pair stops when its disk hangs. In a test, its goroutines outlive that until the disk
-// is released, so a power cut still finds it running.
+// A node of a pair stops when its disk hangs. Its goroutines outlive that by some seconds, during
+// which a power cut must not take it for a running node.
 func TestPowerCutWhileANodeStopsItself(t *testing.T) {
 	cut := func(t *turn) {
 		m := t.someNode()

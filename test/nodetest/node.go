@@ -23,7 +23,6 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/failover/paircontrol"
 	"holdfast/internal/node"
 	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
@@ -72,8 +71,11 @@ type run struct {
 	kill    chan error
 	// powerCut is set before a kill that stands for a loss of power.
 	powerCut bool
-	done     chan struct{}
-	err      error // valid once done is closed
+	// exited is set at the moment at which a real process would be gone. Its goroutines here may
+	// take seconds more to end, and then done is closed.
+	exited atomic.Bool
+	done   chan struct{}
+	err    error // valid once done is closed
 }
 
 // NewNode creates a node that belongs to no cluster.
@@ -227,6 +229,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	}
 	tuning.Kill = current.kill
 	tuning.Exit = func() {
+		current.exited.Store(true)
 		log.Close()
 		if realTime := current.process == nil; realTime {
 			return // In real time, there is no moment at which the files could be saved.
@@ -374,9 +377,7 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 		}
 	}
 
-	diskHung := map[*Node]bool{}
 	for _, member := range running {
-		diskHung[member] = member.SystemDisk.Hangs()
 		beforeKill(member)
 		member.run.kill <- errKilled
 	}
@@ -389,9 +390,7 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 
 		// PowerOff closes a node's ports, which may end it before the kill does.
 		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)
-		// A real process would have exited by now, but its goroutines here wait for the disk.
-		stoppedItself := diskHung[member] && errors.Is(err, paircontrol.ErrDiskHangs)
-		if err != nil && !crashed && !stoppedItself {
+		if err != nil && !crashed {
 			c.T.Errorf("node %s has failed: %v; want it to run until it is killed", member.Name, err)
 		}
 	}
@@ -408,7 +407,7 @@ func (n *Node) failure() error {
 }
 
 // Ended reports whether a running node has ended by itself. AwaitExit returns its error.
-func (n *Node) Ended() bool { return wait.Ended(n.run.done) }
+func (n *Node) Ended() bool { return n.run.exited.Load() || wait.Ended(n.run.done) }
 
 // Isolate cuts all links of a node, until the returned function is called.
 func (c *Cluster) Isolate(member *Node) (reconnect func()) {
