@@ -20,7 +20,7 @@ var modules = []string{".", "csi", "packaging/image"}
 const programDir = "cmd/holdfast"
 
 // importPrefix begins the import paths of the repository's packages. It is cut from a whole path,
-// because `./dev rename` finds only those.
+// so that it changes with the imports if the module gets another name.
 var importPrefix = strings.TrimSuffix("holdfast/test/suite", "test/suite")
 
 // pkg is a package of one of the modules.
