@@ -120,7 +120,7 @@ func (d *Drive) setHangs(hangs bool) {
 }
 
 // Fail loses what was not flushed, and makes all access fail until the drive is mounted again. The
-// logs and stores that are open fail for good, as files of the failed mount do.
+// logs and stores that are open keep failing, as files of the failed mount do.
 func (d *Drive) Fail() error {
 	d.drives.mu.Lock()
 	d.fails = true

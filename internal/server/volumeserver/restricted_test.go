@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// specOf returns a volume that delegates all files, with exports of the form "PATH CLIENT:OPTIONS...".
+// specOf returns a volume that delegates all files. Each export is "PATH CLIENT:OPTIONS...".
 func specOf(exports ...string) *config.VolumeSpec {
 	spec := &config.VolumeSpec{Delegations: config.DelegationsRead}
 	for _, line := range exports {
