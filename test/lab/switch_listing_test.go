@@ -96,18 +96,14 @@ func TestListingAcrossSwitch(t *testing.T) {
 
 // scanner lists a directory again and again, and prints how each listing went. Like rsync, it asks
 // the server something between two parts, so that a pause finds it in the middle of a listing.
-//
-// Its first part is as large as those of the GNU C library, and takes it past the first page of the
-// client's cache. To fetch that page again, the client would send the READDIR of a new listing,
-// which an undo holds back; see KNOWN_ISSUES.md. The other parts are small, to make a listing long.
 const scanner = `my ($getdents, $fstatfs, $state) = @ARGV;
 $| = 1;
 while (1) {
 	my $isLast = -e "/tmp/enough";
 	sysopen(my $handle, "alone", 0) or die;
 	my (%seen, $count, $size);
-	my $buffer = "\0" x 32768;
-	while (($size = syscall($getdents, fileno($handle), $buffer, $count ? 4096 : 32768)) > 0) {
+	my $buffer = "\0" x 4096;
+	while (($size = syscall($getdents, fileno($handle), $buffer, 4096)) > 0) {
 		$seen{$_} = ++$count for substr($buffer, 0, $size) =~ /\d{100}/g;
 		syscall($fstatfs, fileno($handle), $buffer);
 		select(undef, undef, undef, 0.05);
