@@ -19,9 +19,9 @@ and failover groups that the switch has created, and starts the old server. The 
 before the switch continue with their locks. Those that were made since then must be made again.
 A volume that is a copy only loses its address, and can be switched again.
 
-NFSv3 clients must first release the locks that they hold on the volume. The command gives directory
-listings ten seconds or more to end, while new ones wait. Stop any program that keeps a directory half
-read for longer: the old server continues its listing at the wrong place, and reports no error.
+NFSv3 clients must first release the locks that they hold on the volume. Also stop backups and other
+scans. The command lets directory listings end while new ones wait, but it can miss a slow one. The old
+server then continues that listing at the wrong place, and reports no error.
 
 This works until a client has changed a file, which a busy one does within a second of the switch. After
 that, unmount the clients, and use ` + "`holdfast volume release`" + `, or after a copy, copy the files back.
@@ -39,6 +39,8 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 				}
 				return host.o.print(struct{}{}, func() error {
 					host.o.sayf("the switch is undone; mounts that were made since the switch must be made again")
+					// The volume cannot see every listing in progress, so this is always said.
+					host.o.sayf("repeat any backup or other scan that ran meanwhile, because it may have missed files")
 					return nil
 				})
 			})
