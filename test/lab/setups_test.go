@@ -55,6 +55,12 @@ func (s *setup) startWithDRBD(script string) {
 const slowAgents = `sed -i -E 's/- [{](drbd|mount):/- {timeout: 4m, \1:/' cluster.yaml
 	[ $(grep -c 'timeout: 4m' cluster.yaml) = 2 ]`
 
+// atomicMessages makes Heartbeat's scripts write each message to its FIFO at once. An alarm
+// interrupts the FIFO's reader every second, and it then drops a message that has half arrived.
+// Programs start so slowly in the guests that this can hit the request to start the resources.
+const atomicMessages = `sed -i 's/cat - >> $HA_FIFO/dd bs=4096 iflag=fullblock status=none >> $HA_FIFO/' "$1"
+	grep -q fullblock "$1"`
+
 // setResyncRate changes the rate, in KiB/s, on both machines, now and for their next boot. It calls
 // drbdsetup because `drbdadm disk-options` does not pass the rate on.
 func (s *setup) setResyncRate(rate int) {
@@ -79,6 +85,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	)
 
 	mustAll(t, run("cp", "-a", "/etc/ha.d", filepath.Join(site.shared, "etc")))
+	mustAll(t, run("sh", "-ec", atomicMessages, "sh", filepath.Join(site.shared, "etc/ha.d/shellfuncs")))
 	site.etc("ha.d/ha.cf", "logfile /var/log/ha-log\nmcast eth0 239.0.0.10 694 1 0\nwarntime 4\ndeadtime 5\n"+
 		"initdead 15\nkeepalive 2\nauto_failback on\nnode ecs-nfs-master\nnode ecs-nfs-slave\n")
 	site.etc(
