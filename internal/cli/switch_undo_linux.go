@@ -37,10 +37,13 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 				if err := run.Undo(ctx); err != nil {
 					return err
 				}
+
+				// The volume cannot see every listing in progress, so this is always said.
+				host.o.warn([]string{
+					"repeat any backup or other scan that ran meanwhile, because it may have missed files",
+				})
 				return host.o.print(struct{}{}, func() error {
 					host.o.sayf("the switch is undone; mounts that were made since the switch must be made again")
-					// The volume cannot see every listing in progress, so this is always said.
-					host.o.sayf("repeat any backup or other scan that ran meanwhile, because it may have missed files")
 					return nil
 				})
 			})

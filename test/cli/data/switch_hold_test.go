@@ -52,7 +52,9 @@ func TestStatusDuringSwitch(t *testing.T) {
 		site.Must(err)
 		site.ExpectAlert(site.Machines["b"], "withdrawn", "holdfast switch undo")
 
-		onA(cli.ExitOK, "switch", "undo", "--start", "true")
+		// A script is also told that a listing may have spanned the undo.
+		clitest.Mentions(t, onA(cli.ExitOK, "switch", "undo", "--start", "true", "-o", "json"),
+			"warning: repeat any backup or other scan")
 		site.AwaitAlerts()
 	})
 }
