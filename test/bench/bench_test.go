@@ -103,6 +103,48 @@ func TestCheckAgainst(t *testing.T) {
 	}
 }
 
+func TestTooCloseToCall(t *testing.T) {
+	noisy := []float64{156, 157, 134, 187, 118, 135, 131, 150, 162, 194, 206}
+	scaled := func(rates []float64, factor float64) (result []float64) {
+		for _, rate := range rates {
+			result = append(result, rate*factor)
+		}
+		return result
+	}
+	steady := []float64{99, 100, 101}
+
+	tests := []struct {
+		name         string
+		before, ours []float64
+		least        float64
+		want         bool
+	}{
+		{"a narrow failure", noisy, scaled(noisy, 0.83), 0.9, true},
+		{"a narrow pass", noisy, scaled(noisy, 0.95), 0.9, true},
+		{"a clear failure", noisy, scaled(noisy, 0.7), 0.9, false},
+		{"a clear pass", noisy, scaled(noisy, 1.2), 0.9, false},
+		{"a failure with steady rates", steady, scaled(steady, 0.83), 0.9, false},
+		{"a failure after many rounds", slices.Repeat(noisy, 8), slices.Repeat(scaled(noisy, 0.83), 8), 0.9, false},
+		{"one round", []float64{100}, []float64{89}, 0.9, false},
+		{"no limit", noisy, noisy, 0, false},
+		{"no other build", nil, noisy, 0.9, false},
+	}
+	for _, test := range tests {
+		report := new(Report)
+		for name, rates := range map[string][]float64{"holdfast": test.ours, "holdfast-before": test.before} {
+			column := newColumn(server{name: name})
+			for _, rate := range rates {
+				column.add("maildir", Measurement{Ops: rate, Seconds: 1})
+			}
+			report.Servers = append(report.Servers, column)
+		}
+
+		if got := report.tooCloseToCall("maildir", test.least); got != test.want {
+			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
+		}
+	}
+}
+
 func TestSenselessLimits(t *testing.T) {
 	for _, o := range []Options{{LinkMegabits: -1}, {CPUPercent: 5}, {AtLeast: 0.9}} {
 		if err := o.check(); err == nil {

@@ -136,13 +136,17 @@ type Options struct {
 	// CPUPercent, if not 0, limits each server and each node to that percentage of one CPU.
 	CPUPercent int
 	// AtLeast, if not 0, makes it an error if a rate of Holdfast is below that fraction of the rate
-	// of Against.
+	// of Against. A profile then adds rounds for the workloads that are too close to call.
 	AtLeast float64
 	// Log receives progress messages.
 	Log io.Writer
 }
 
 const defaultRounds = 3
+
+// maxRoundsFactor limits the rounds of a workload that is too close to call, as a multiple of the
+// planned rounds. Four times as many halve the error.
+const maxRoundsFactor = 4
 
 // check rejects figures that make no sense.
 func (o Options) check() error {
@@ -258,7 +262,18 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 		report.Servers = append(report.Servers, newColumn(server))
 	}
 
-	for range cmp.Or(options.Rounds, defaultRounds) {
+	planned := cmp.Or(options.Rounds, defaultRounds)
+	for round := range maxRoundsFactor * planned {
+		if round >= planned {
+			// No round is discarded, and a narrow pass is doubted as much as a narrow failure.
+			decided := func(w workload) bool { return !report.tooCloseToCall(w.name, options.AtLeast) }
+			if chosenWorkloads = slices.DeleteFunc(chosenWorkloads, decided); len(chosenWorkloads) == 0 {
+				break
+			}
+			fmt.Fprintf(options.Log, "bench: adding round %d for what is too close to call: %s\n",
+				round+1, strings.Join(names(chosenWorkloads), ", "))
+		}
+
 		for _, server := range chosenServers {
 			t := &turn{Options: options, profile: p, server: server, inputs: inputs}
 			if err := t.run(ctx, chosenWorkloads, report); err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -271,6 +272,47 @@ func (r *Report) checkAgainst(least float64) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// tooCloseToCall reports whether a workload's ratio to the other build is within two standard
+// errors of the given fraction, so that the verdict of checkAgainst may be chance.
+func (r *Report) tooCloseToCall(workload string, least float64) bool {
+	for _, column := range r.Servers {
+		before := r.find(column.Name + beforeSuffix)
+		ours := column.figure(workload, Measurement.rate).median
+		theirs := before.figure(workload, Measurement.rate).median
+		if least == 0 || ours == 0 || theirs == 0 {
+			continue
+		}
+
+		distance := math.Abs(math.Log(ours / theirs / least))
+		if distance < 2*math.Hypot(column.rateError(workload), before.rateError(workload)) {
+			return true
+		}
+	}
+	return false
+}
+
+// rateError returns the standard error of the logarithm of a workload's median rate, or 0 if it has
+// fewer than two rounds.
+func (c *Column) rateError(workload string) float64 {
+	rounds := c.Rounds[workload]
+	if len(rounds) < 2 {
+		return 0
+	}
+	n := float64(len(rounds))
+
+	var mean, variance float64
+	for _, m := range rounds {
+		mean += math.Log(m.rate()) / n
+	}
+	for _, m := range rounds {
+		deviation := math.Log(m.rate()) - mean
+		variance += deviation * deviation / (n - 1)
+	}
+
+	// The median of normal samples has π/2 times the variance of their mean.
+	return math.Sqrt(math.Pi / 2 * variance / n)
 }
 
 func (r *Report) rows() []workload {

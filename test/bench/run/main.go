@@ -86,7 +86,8 @@ func run(ctx context.Context) error {
 		"`percent` of one CPU that each server and each node gets, at least 10;\n"+
 			"for a profile, -queue or -stream-losses")
 	flag.Float64Var(&options.AtLeast, "at-least", 0,
-		"fail if a rate of a profile or of -queue is below this `fraction` of the rate of -against")
+		"fail if a rate of a profile or of -queue is below this `fraction` of the rate of -against;\n"+
+			"in a profile, a close result gets up to four times the rounds")
 	output := flag.String("o", "text", "`format` of the output: text or json")
 	plot := flag.String("plot", "", "also draw the first profile's rates, or the costs of -size, into this SVG `file`")
 
