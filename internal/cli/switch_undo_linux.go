@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -38,10 +39,10 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 					return err
 				}
 
-				// The volume cannot see every listing in progress, so this is always said.
-				host.o.warn([]string{
-					"repeat any backup or other scan that ran meanwhile, because it may have missed files",
-				})
+				// The volume cannot see every listing in progress, so this is always said, also
+				// with JSON output. It is no warning, because those mean that something went wrong.
+				fmt.Fprintln(host.o.errOut,
+					"repeat any backup or other scan that ran meanwhile, because it may have missed files")
 				return host.o.print(struct{}{}, func() error {
 					host.o.sayf("the switch is undone; mounts that were made since the switch must be made again")
 					return nil

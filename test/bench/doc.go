@@ -267,7 +267,8 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 		if round >= planned {
 			// No round is discarded, and a narrow pass is doubted as much as a narrow failure.
 			decided := func(w workload) bool { return !report.tooCloseToCall(w.name, options.AtLeast) }
-			if chosenWorkloads = slices.DeleteFunc(chosenWorkloads, decided); len(chosenWorkloads) == 0 {
+			chosenWorkloads = slices.DeleteFunc(chosenWorkloads, decided)
+			if len(chosenWorkloads) == 0 {
 				break
 			}
 			fmt.Fprintf(options.Log, "bench: adding round %d for what is too close to call: %s\n",

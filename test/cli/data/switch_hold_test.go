@@ -54,7 +54,7 @@ func TestStatusDuringSwitch(t *testing.T) {
 
 		// A script is also told that a listing may have spanned the undo.
 		clitest.Mentions(t, onA(cli.ExitOK, "switch", "undo", "--start", "true", "-o", "json"),
-			"warning: repeat any backup or other scan")
+			"repeat any backup or other scan")
 		site.AwaitAlerts()
 	})
 }
