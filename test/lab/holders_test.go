@@ -447,6 +447,10 @@ func TestKerberosHolder(t *testing.T) {
 
 	holder, writer := secure.clients[0], secure.clients[1]
 	secure.shell(writer, "echo old >/mnt/a/file; echo old >/mnt/a/unread")
+
+	// An export grants no delegations for a while after it has become stricter, and renewals are
+	// held only from then on.
+	awaitDelegations(t, secure.Cluster, 1, func() { secure.shell(holder, "cat /mnt/a/file") })
 	secure.shell(holder, "for i in $(seq 40); do cat /mnt/a/file; sleep 1; done")
 	awaitDelegations(t, secure.Cluster, 1)
 
