@@ -145,6 +145,26 @@ func TestTooCloseToCall(t *testing.T) {
 	}
 }
 
+// TestToRepeat checks that a further round runs a workload after the same others as before.
+func TestToRepeat(t *testing.T) {
+	ours, before := newColumn(server{name: "holdfast"}), newColumn(server{name: "holdfast-before"})
+	report := &Report{Servers: []*Column{ours, before}}
+	for name, factor := range map[string]float64{"first": 2, "close": 0.9, "last": 2} {
+		for _, rate := range []float64{90, 100, 110} {
+			before.add(name, Measurement{Ops: rate, Seconds: 1})
+			ours.add(name, Measurement{Ops: rate * factor, Seconds: 1})
+		}
+	}
+	chosen := []workload{{name: "first"}, {name: "close"}, {name: "last"}}
+
+	if got, want := names(report.toRepeat(chosen, 0.9)), []string{"first", "close"}; !slices.Equal(got, want) {
+		t.Errorf("with a close result: got %v, want %v", got, want)
+	}
+	if got := names(report.toRepeat(chosen, 0.5)); len(got) != 0 {
+		t.Errorf("with clear results: got %v, want none", got)
+	}
+}
+
 func TestSenselessLimits(t *testing.T) {
 	for _, o := range []Options{{LinkMegabits: -1}, {CPUPercent: 5}, {AtLeast: 0.9}} {
 		if err := o.check(); err == nil {

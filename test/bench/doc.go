@@ -264,24 +264,30 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 
 	planned := cmp.Or(options.Rounds, defaultRounds)
 	for round := range maxRoundsFactor * planned {
+		due := chosenWorkloads
 		if round >= planned {
 			// No round is discarded, and a narrow pass is doubted as much as a narrow failure.
-			decided := func(w workload) bool { return !report.tooCloseToCall(w.name, options.AtLeast) }
-			chosenWorkloads = slices.DeleteFunc(chosenWorkloads, decided)
-			if len(chosenWorkloads) == 0 {
-				break
+			due = report.toRepeat(chosenWorkloads, options.AtLeast)
+			if len(due) == 0 {
+				return report, nil
 			}
-			fmt.Fprintf(options.Log, "bench: adding round %d for what is too close to call: %s\n",
-				round+1, strings.Join(names(chosenWorkloads), ", "))
+			fmt.Fprintf(options.Log, "bench: adding round %d, because %s is too close to call\n",
+				round+1, due[len(due)-1].name)
 		}
 
 		for _, server := range chosenServers {
 			t := &turn{Options: options, profile: p, server: server, inputs: inputs}
-			if err := t.run(ctx, chosenWorkloads, report); err != nil {
+			if err := t.run(ctx, due, report); err != nil {
 				return report, fmt.Errorf("profile %s, server %s: %w", p.name, server.name, err)
 			}
 		}
 		slices.Reverse(chosenServers)
+	}
+
+	for _, w := range chosenWorkloads {
+		if report.tooCloseToCall(w.name, options.AtLeast) {
+			fmt.Fprintf(options.Log, "bench: %s is still too close to call, so its median decides\n", w.name)
+		}
 	}
 	return report, nil
 }

@@ -274,6 +274,17 @@ func (r *Report) checkAgainst(least float64) error {
 	return errors.Join(errs...)
 }
 
+// toRepeat returns the workloads up to the last one that is too close to call. The earlier ones run
+// again too, because a slowdown may need the files or the backlog that they leave behind.
+func (r *Report) toRepeat(chosen []workload, least float64) []workload {
+	for i, w := range slices.Backward(chosen) {
+		if r.tooCloseToCall(w.name, least) {
+			return chosen[:i+1]
+		}
+	}
+	return nil
+}
+
 // tooCloseToCall reports whether a workload's ratio to the other build is within two standard
 // errors of the given fraction, so that the verdict of checkAgainst may be chance.
 func (r *Report) tooCloseToCall(workload string, least float64) bool {
