@@ -454,10 +454,14 @@ func TestKerberosHolder(t *testing.T) {
 	secure.shell(holder, "for i in $(seq 40); do cat /mnt/a/file; sleep 1; done")
 	awaitDelegations(t, secure.Cluster, 1)
 
-	// The columns are the completed calls, their transmissions and, at the end, their errors.
-	renewals := strings.Fields(secure.shell(holder, "grep -w SEQUENCE /proc/self/mountstats"))
-	if renewals[1] == "0" || renewals[len(renewals)-1] != "0" {
-		t.Errorf("the statistics of renewals are %v, want some calls and no errors", renewals)
+	// The eighth column is the sum of all round-trip times, and the last counts the errors.
+	var waitedMS, failures int
+	_, err = fmt.Sscan(secure.shell(holder, `awk '$1 == "SEQUENCE:" { print $8, $NF }' /proc/self/mountstats`),
+		&waitedMS, &failures)
+	mustAll(t, err)
+	if waitedMS < 10_000 || failures != 0 {
+		t.Errorf("renewals have waited for %d ms and had %d errors, want a held reply and no errors",
+			waitedMS, failures)
 	}
 
 	_, err = secure.Lose(t.Context(), awaitHealthy(t, secure.Cluster), LossKill)

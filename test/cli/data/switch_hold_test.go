@@ -1,6 +1,7 @@
 package data
 
 import (
+	"encoding/json"
 	"path/filepath"
 	"testing"
 	"time"
@@ -53,8 +54,11 @@ func TestStatusDuringSwitch(t *testing.T) {
 		site.ExpectAlert(site.Machines["b"], "withdrawn", "holdfast switch undo")
 
 		// A script is also told that a listing may have spanned the undo.
-		clitest.Mentions(t, onA(cli.ExitOK, "switch", "undo", "--start", "true", "-o", "json"),
-			"repeat any backup or other scan")
+		ran := site.Run("a", "", "switch", "undo", "--start", "true", "-o", "json")
+		if ran.Code != cli.ExitOK || !json.Valid([]byte(ran.Out)) {
+			t.Fatalf("undo: got %+v, want success and only JSON on standard output", ran)
+		}
+		clitest.Mentions(t, ran.ErrOut, "repeat any backup or other scan")
 		site.AwaitAlerts()
 	})
 }
