@@ -152,19 +152,19 @@ ln -s papers x/link; ln x/papers/thesis.tex x/hard'`, version, clusterAddr), `^$
 		awaitHealthy(t, cluster)
 
 		row := func(cells ...string) string { return guests[0].Addr + ` +` + strings.Join(cells, ` +`) + `.*` }
-		const file = `/data/x/papers/thesis.tex`
+		const file, root = `/data/x/papers/thesis.tex`, `0 \(root\)`
 		out = command(t, survivor, "audit", file, "-n", "6", "--op", "create,setattr,remove,rename", "--user", "4000")
 		wantMatch(t, "audit", out, row("4000", "create", "ok", file)+
 			row("4000", "setattr", "ok", file, `\(mode 0644 to 0600`))
 
 		out = command(t, survivor, "audit", "/data/x", "-n", "9", "--op", "setattr,remove,rename")
 		wantMatch(t, "audit", out, row("4001", "remove", "ACCESS", file)+
-			row("0", "setattr", "ok", file, `\(owner 4000 to 7`)+
-			row("0", "rename", "ok", "/data/x/papers -> /data/x/old")+
-			row("0", "remove", "ok", "/data/x/old/thesis.tex")+
-			row("0", "remove", "ok", `/data/x \(directory`))
+			row(root, "setattr", "ok", file, `\(owner 4000 to 7`)+
+			row(root, "rename", "ok", "/data/x/papers -> /data/x/old")+
+			row(root, "remove", "ok", "/data/x/old/thesis.tex")+
+			row(root, "remove", "ok", `/data/x \(directory`))
 
 		out = command(t, survivor, "audit", "-n", "2", "--op", "open")
-		wantMatch(t, "audit", out, row("0", "open", "ok", `\S+( \d+)?`, `\(for reading, in a snapshot`))
+		wantMatch(t, "audit", out, row(root, "open", "ok", `\S+( \d+)?`, `\(for reading, in a snapshot`))
 	}
 }
