@@ -19,7 +19,8 @@ const balancerAddr = "10.94.0.40"
 
 // startHaproxy runs haproxy on its own machine. It prefers the node that is known to be serving.
 // While there is none, the other nodes forward, because a client whose connections are repeatedly
-// refused waits 3 s.
+// refused waits 3 s. Such a connection stays after the election, so haproxy must also close it when
+// its node is lost.
 func startHaproxy(t *testing.T, lab *Lab, cluster *Cluster) {
 	t.Helper()
 	var config strings.Builder
@@ -41,8 +42,13 @@ backend nodes
 	default-server port %d inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions
 `, balancerAddr, forwardPort, clusterVolume, healthPort)
 	for _, n := range cluster.Nodes {
-		fmt.Fprintf(&config, "\tserver %[1]s %[2]s:%[3]d check\n\tserver %[1]s-any %[2]s:%[3]d backup\n",
-			n.Name, n.Addr, forwardPort)
+		fmt.Fprintf(&config, "\tserver %s %s:%d check\n", n.Name, n.Addr, forwardPort)
+		fmt.Fprintf(&config, "\tserver %[1]s-any %[2]s:%[3]d backup track live/%[1]s\n", n.Name, n.Addr, forwardPort)
+	}
+
+	config.WriteString("backend live\n\toption httpchk GET /live\n")
+	for _, n := range cluster.Nodes {
+		fmt.Fprintf(&config, "\tserver %s %s:%d check inter 500ms fall 1 rise 1\n", n.Name, n.Addr, healthPort)
 	}
 
 	runHaproxy(t, lab, "balancer", balancerAddr, config.String())
