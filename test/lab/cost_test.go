@@ -40,12 +40,13 @@ func TestCostOfWork(t *testing.T) {
 	cluster, guests := startClusterOf(t, l, ClusterOptions{Binary: binary, Roles: DataNodes(3)}, 1)
 	mount(t, guests[0], cluster.Export(), "4.2", "/mnt")
 
-	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 96 << 20}
+	// The scrapes and the first use of buffers allocate megabytes, so small writes must be many.
+	size := work.BenchSize{SyncWrites: 2000, SmallFiles: 100, FileBytes: 96 << 20}
 	for _, most := range []struct {
 		phase                string
 		entries, allocatedKB float64
 	}{
-		{"sync-1", 1.1, 50},
+		{"sync-1", 1.1, 46},
 		{"untar", 5.3, 250},
 		{"write", 1.5, 2700}, // 3,300 KB if no buffer is reused
 	} {
