@@ -106,6 +106,18 @@ func (ld *leadership) serialize(f func()) {
 	f()
 }
 
+// startListeners opens the listeners, unless the replica has already failed. Its disk can do so
+// before the server starts.
+func (ld *leadership) startListeners() {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+
+	if ld.ctx.Err() != nil {
+		return // leave may have run already, so nothing would close them
+	}
+	ld.listeners.start()
+}
+
 // configure applies a configuration change to the listeners.
 func (ld *leadership) configure(old, spec *config.VolumeSpec) {
 	ld.mu.Lock()

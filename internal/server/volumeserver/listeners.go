@@ -28,7 +28,7 @@ const listenRetry = 5 * time.Millisecond
 
 // listeners manages the entry points for a volume's clients on this node: the addresses that follow
 // the leader, their listeners, and the node port, which forwards to the leader. Its methods are
-// serialized by leadership, except for start and the status methods.
+// serialized by leadership, except for the status methods.
 type listeners struct {
 	environment
 	replica         *Member
