@@ -429,7 +429,8 @@ func (r *Replica) enter() bool {
 	r.loopMu.Lock()
 	defer r.loopMu.Unlock()
 
-	if !r.open {
+	// The run loop of a replica that has failed before its start can set open after Close.
+	if !r.open || r.ctx.Err() != nil {
 		return false
 	}
 	r.wg.Add(1)

@@ -595,6 +595,41 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 	})
 }
 
+// TestFailureBeforeStart checks that no work joins a replica for which Close may be waiting.
+func TestFailureBeforeStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replica, err := New(Config{
+			ID:           1,
+			Peers:        []transport.MemberID{1},
+			Fresh:        true,
+			Log:          &durabletest.MemLog{},
+			Meta:         &durabletest.MemMeta{},
+			StateMachine: durabletest.NewToySM(),
+			Transport:    noTransport{},
+			Clock:        wallClock{},
+			Fatal:        func(error) {},
+			Logger:       quiet,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		broken := errors.New("disk is broken")
+		replica.Fail(broken)
+		replica.Start()
+		defer time.Sleep(time.Second) // for the last tick
+		synctest.Wait()
+
+		if replica.enter() {
+			replica.wg.Done()
+			t.Error("the failed replica admits more work")
+		}
+		if err := replica.Close(); !errors.Is(err, broken) {
+			t.Errorf("Close returns %v, want %v", err, broken)
+		}
+	})
+}
+
 type noTransport struct{}
 
 func (noTransport) Send([]raftpb.Message) {}

@@ -86,7 +86,7 @@ func (ld *leadership) handleEvent(event core.Event) {
 		leader := event.Leader.Node()
 		ld.log.Info("leader", "node", ld.nodeName(leader), "term", event.Term)
 		ld.leader.Set(leader)
-		if leader == 0 {
+		if leader == 0 && !ld.hasLeft {
 			ld.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}

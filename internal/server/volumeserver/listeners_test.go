@@ -6,22 +6,30 @@ import (
 	"testing/synctest"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/core"
 	"holdfast/test/bubble"
 )
+
+// openFloating opens a volume with one replica and a floating address.
+func openFloating(t *testing.T) *Server {
+	t.Helper()
+	ctx, v, cfg := soloVolume(t)
+	v.Spec.Address.Kind = config.AddressIP
+	v.Spec.Address.IP = config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))
+	v.Spec.Listen = "0.0.0.0:2049"
+
+	server, err := Open(ctx, v, cfg)
+	if err != nil {
+		t.Fatalf("Open failed: %v", err)
+	}
+	return server
+}
 
 // TestFailureBeforeStart loses a replica between Open and Start, as a failing disk does. A listener
 // that opened afterward would never be closed, and would keep the server from closing.
 func TestFailureBeforeStart(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		ctx, v, cfg := soloVolume(t)
-		v.Spec.Address.Kind = config.AddressIP
-		v.Spec.Address.IP = config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))
-		v.Spec.Listen = "0.0.0.0:2049"
-		server, err := Open(ctx, v, cfg)
-		if err != nil {
-			t.Fatalf("Open failed: %v", err)
-		}
-
+		server := openFloating(t)
 		server.Raft().Fail(errRefused)
 		synctest.Wait()
 		server.Start()
@@ -31,5 +39,34 @@ func TestFailureBeforeStart(t *testing.T) {
 			t.Fatalf("the failed server has %d listeners, want none", open)
 		}
 		_ = server.Close() // it returns the replica's failure
+	})
+}
+
+// probeCounter counts the probes of an address.
+type probeCounter struct {
+	addressHolder
+	probes int
+}
+
+func (c *probeCounter) Probe() { c.probes++ }
+
+// TestNoProbeAfterLeave checks that a late Raft event leaves a closed address alone. A probe would
+// register it with its interface again, and keep the whole server in memory.
+func TestNoProbeAfterLeave(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		server := openFloating(t)
+		defer closeSolo(t, server)
+		addr := server.listeners.all()[0]
+		counter := &probeCounter{addressHolder: addr.holder}
+		addr.holder = counter
+
+		leaderless := core.Event{Kind: core.LeaderChanged}
+		server.leadership.handleEvent(leaderless)
+		server.Leave()
+		server.leadership.handleEvent(leaderless)
+
+		if counter.probes != 1 {
+			t.Errorf("got %d probes, want only the one before Leave", counter.probes)
+		}
 	})
 }
