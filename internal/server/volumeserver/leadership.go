@@ -57,7 +57,6 @@ type leadership struct {
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
 	// after its term ended if a disk hangs.
 	reconcileDone chan struct{}
-	hasLeft       bool
 	leaveErr      error // the result of the first leave
 }
 
@@ -86,7 +85,7 @@ func (ld *leadership) handleEvent(event core.Event) {
 		leader := event.Leader.Node()
 		ld.log.Info("leader", "node", ld.nodeName(leader), "term", event.Term)
 		ld.leader.Set(leader)
-		if leader == 0 && !ld.hasLeft {
+		if leader == 0 {
 			ld.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}
@@ -106,26 +105,10 @@ func (ld *leadership) serialize(f func()) {
 	f()
 }
 
-// startListeners opens the listeners, unless the replica has already failed. Its disk can do so
-// before the server starts.
-func (ld *leadership) startListeners() {
-	ld.mu.Lock()
-	defer ld.mu.Unlock()
-
-	if ld.ctx.Err() != nil {
-		return // leave may have run already, so nothing would close them
-	}
-	ld.listeners.start()
-}
-
 // configure applies a configuration change to the listeners.
 func (ld *leadership) configure(old, spec *config.VolumeSpec) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
-
-	if ld.ctx.Err() != nil {
-		return // leave has closed the listeners, or is about to
-	}
 	ld.listeners.change(ld.leadCtx, old, spec)
 }
 
@@ -134,8 +117,7 @@ func (ld *leadership) leave() error {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 
-	if !ld.hasLeft {
-		ld.hasLeft = true
+	if !ld.listeners.closed {
 		ld.serving.Stop()
 		ld.leaveErr = ld.listeners.close()
 	}

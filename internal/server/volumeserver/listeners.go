@@ -55,6 +55,9 @@ type listeners struct {
 	accepting    sync.WaitGroup
 	// openCount counts the listeners that are open.
 	openCount atomic.Int32
+	// closed is set by close. A replica can fail at any moment, even before its server has started,
+	// and nothing would release what was prepared or opened afterward.
+	closed bool
 }
 
 // listener accepts clients at one address.
@@ -66,6 +69,10 @@ type listener struct {
 // prepare creates the holders for the addresses of spec, and removes any leftovers of them from an
 // earlier process. Unchanged addresses are left alone.
 func (l *listeners) prepare(spec *config.VolumeSpec) {
+	if l.closed {
+		return
+	}
+
 	var next []*leaderAddress
 	for _, mount := range spec.FloatingMounts() {
 		unchanged := func(addr *leaderAddress) bool { return addr.matches(mount, spec) }
@@ -90,6 +97,10 @@ func (l *listeners) all() []*leaderAddress {
 
 // start opens the listeners that stay open whether or not this node is the leader.
 func (l *listeners) start() {
+	if l.closed {
+		return
+	}
+
 	spec := l.spec.Load()
 	// The listeners outlive the server's context, because close must release the addresses first.
 	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
@@ -163,6 +174,10 @@ func (l *listeners) open(ctx context.Context) {
 // probe checks which machine has the addresses, so that the results are ready if this node is about
 // to acquire them.
 func (l *listeners) probe() {
+	if l.closed {
+		return
+	}
+
 	for _, addr := range l.floating {
 		addr.probe()
 	}
@@ -215,6 +230,10 @@ func (l *listeners) watch(leads bool) {
 // change applies a configuration change. Clients of unchanged addresses are not affected. leading
 // is the context of this node's leadership, or nil if it does not lead.
 func (l *listeners) change(leading context.Context, old, spec *config.VolumeSpec) {
+	if l.closed {
+		return
+	}
+
 	if old.NodePort != spec.NodePort {
 		if l.stopNodePort != nil {
 			l.stopNodePort()
@@ -267,9 +286,11 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 	l.stopListening(kept)
 }
 
-// close releases the addresses and closes all listeners. To wait for the connections' goroutines,
-// wait on accepting.
+// close releases the addresses and closes all listeners, permanently. To wait for the connections'
+// goroutines, wait on accepting.
 func (l *listeners) close() error {
+	l.closed = true
+
 	var errs []error
 	for _, addr := range l.floating {
 		errs = append(errs, addr.close())

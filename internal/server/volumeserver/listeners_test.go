@@ -70,3 +70,28 @@ func TestNoProbeAfterLeave(t *testing.T) {
 		}
 	})
 }
+
+// TestNoAddressAfterLeave checks that a server prepares no address once it has left. Its replica
+// can fail while Open is still running, and nothing would close that address.
+func TestNoAddressAfterLeave(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		server := openFloating(t)
+		defer closeSolo(t, server)
+		closed := server.listeners.all()[0]
+		server.Leave()
+
+		old := server.spec.Load()
+		spec := *old
+		spec.Address.IP = config.Prefix(netip.MustParsePrefix("10.0.0.101/24"))
+		server.listeners.prepare(&spec)
+		server.leadership.configure(old, &spec)
+		synctest.Wait()
+
+		if addr := server.listeners.all()[0]; addr != closed {
+			t.Errorf("the server has prepared %v after Leave", addr.mount.Prefix)
+		}
+		if open := server.listeners.openCount.Load(); open != 0 {
+			t.Errorf("the server has %d listeners after Leave, want none", open)
+		}
+	})
+}

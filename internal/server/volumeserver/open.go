@@ -81,7 +81,7 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 	if err := server.openReplica(vol, cfg); err != nil {
 		return nil, err
 	}
-	server.listeners.prepare(&vol.Spec)
+	server.leadership.serialize(func() { server.listeners.prepare(&vol.Spec) })
 	server.openFeatures(cfg.Features)
 	return server, nil
 }

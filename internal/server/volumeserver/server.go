@@ -147,7 +147,7 @@ func (s *Server) Start() {
 		wait.Notify(s.damage.found) // the mark is from before the restart, and must be reported too
 	}
 
-	s.leadership.startListeners()
+	s.leadership.serialize(s.listeners.start)
 	s.fullDisk.data.MarkRunning()
 	s.fullDisk.metadata.MarkRunning()
 	s.startDataWriter()
