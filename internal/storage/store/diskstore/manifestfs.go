@@ -7,6 +7,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// These are the categories with which Pebble creates its tables.
+const (
+	flushCategory      vfs.DiskWriteCategory = "pebble-memtable-flush"
+	compactionCategory vfs.DiskWriteCategory = "pebble-compaction"
+)
+
 // manifestFS keeps Pebble from killing the process when it cannot write its manifest (its list of
 // files), because the node may have other, healthy disks. Such a write fails if the disk is faulty,
 // or if it is full and the store may not wait for space.
@@ -14,12 +20,18 @@ import (
 // manifestFS hides the error from Pebble and marks the database as failed, so that no later flush
 // is reported as successful. From then on, manifest writes are discarded and no files are removed,
 // which leaves the disk as a crash would.
+//
+// Once the database has failed, for whatever reason, its memtables are flushed to memory. Pebble
+// retries a failed flush forever, and nothing can interrupt a commit that is stalled behind it, so
+// the database could never be closed. It accepts no more commits, which bounds that memory.
 type manifestFS struct {
 	vfs.FS
 	db     *database
 	frozen atomic.Bool
 	// beforeFlush is Options.BeforeFlush.
 	beforeFlush func() error
+	// unsaved holds the tables that were flushed after the failure, by their base names.
+	unsaved *vfs.MemFS
 }
 
 // isManifest reports whether a file is a manifest or a marker that names the current manifest.
@@ -58,6 +70,10 @@ func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 			m.freeze(err)
 		}
 	}
+	if err := m.db.check(); err != nil && category == flushCategory {
+		m.freeze(err) // the manifest on disk must not list this table
+		return m.unsaved.Create(m.PathBase(name), category)
+	}
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)
 	}
@@ -72,6 +88,16 @@ func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 		return vfs.NewMem().Create("nowhere", category)
 	}
 	return manifestFile{File: f, fs: m}, nil
+}
+
+// Open also finds the tables that were flushed to memory, because reads may still be running.
+func (m *manifestFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
+	if m.frozen.Load() {
+		if table, err := m.unsaved.Open(m.PathBase(name)); err == nil {
+			return table, nil
+		}
+	}
+	return m.FS.Open(name, options...)
 }
 
 // OpenDir returns a directory whose Sync hides its errors, like that of a manifest.

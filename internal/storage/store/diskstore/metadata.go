@@ -237,7 +237,7 @@ func (m *metadata) openDatabase() (*database, error) {
 	db.records.init(&cache.records)
 	db.spans.init(cache, memTableBytes/2)
 
-	fs := &manifestFS{FS: db.files, db: db, beforeFlush: m.opt.BeforeFlush}
+	fs := &manifestFS{FS: db.files, db: db, beforeFlush: m.opt.BeforeFlush, unsaved: vfs.NewMem()}
 	options := &pebble.Options{
 		FS:                    fs,
 		Cache:                 cache.blocks,
@@ -294,7 +294,6 @@ func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx)
 
 // flush makes all earlier commits durable.
 func (d *database) flush(ctx context.Context) error {
-	// Pebble would wait forever for room, because the flushes before this one keep failing.
 	if err := d.check(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}

@@ -247,11 +247,7 @@ func (s spaceFS) retry(fn func() error) error {
 	s.db.space.waitingWrites.Add(1)
 	defer s.db.space.stopWaiting()
 	err = s.meta.opt.retryIfFull(fn)
-	wasAbandoned := s.meta.opt.abandoned.Swap(IsFull(err))
-	if wasAbandoned && IsFull(err) {
-		// Pebble repeats a failed flush at once, and would take a whole CPU until it is closed.
-		time.Sleep(10 * time.Millisecond)
-	}
+	s.meta.opt.abandoned.Store(IsFull(err))
 	return err
 }
 
@@ -259,13 +255,13 @@ func (s spaceFS) retry(fn func() error) error {
 // that waits for space.
 func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	switch category {
-	case "pebble-compaction":
+	case compactionCategory:
 		f, err := s.FS.Create(name, category)
 		if err != nil {
 			return nil, wrapStarved(err)
 		}
 		return outputFile{File: f, fs: s}, nil
-	case "pebble-memtable-flush":
+	case flushCategory:
 		s.yieldToCompaction()
 	}
 
