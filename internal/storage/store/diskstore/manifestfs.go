@@ -65,14 +65,15 @@ func (m *manifestFS) freeze(err error) {
 // Create hides the errors of a manifest. It also calls beforeFlush before each table (*.sst),
 // because tables are the only way in which metadata reaches the disk.
 func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if err := m.db.check(); err != nil && category == flushCategory {
+		m.freeze(err) // the manifest on disk must not list this table
+		return m.unsaved.Create(m.PathBase(name), category)
+	}
+
 	if m.beforeFlush != nil && strings.HasSuffix(name, ".sst") {
 		if err := m.beforeFlush(); err != nil {
 			m.freeze(err)
 		}
-	}
-	if err := m.db.check(); err != nil && category == flushCategory {
-		m.freeze(err) // the manifest on disk must not list this table
-		return m.unsaved.Create(m.PathBase(name), category)
 	}
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)
@@ -138,6 +139,9 @@ func (f manifestFile) Write(b []byte) (int, error) {
 
 // Sync never retries, because the state of the page cache is unknown after a failed sync.
 func (f manifestFile) Sync() error {
+	if f.fs.frozen.Load() {
+		return nil // nothing depends on it any more, and the failed disk may hang
+	}
 	if err := f.File.Sync(); err != nil {
 		f.fs.freeze(err)
 	}

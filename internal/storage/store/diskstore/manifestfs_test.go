@@ -3,6 +3,7 @@ package diskstore
 import (
 	"errors"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/store"
+	"holdfast/test/bubble"
 )
 
 // The disk fails at each step of a flush in turn. The process must keep running, and a flush that
@@ -49,74 +51,114 @@ func TestDiskFailsInAFlush(t *testing.T) {
 // A dying disk first hangs, so that Pebble stalls the commits, and then fails. The stalled commit
 // must return, or its replica could never close.
 func TestDiskFailsInAWriteStall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var hangs atomic.Bool
-		died := make(chan struct{})
-		hangThenFail := errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if op.Kind.ReadOrWrite() != errorfs.OpIsWrite || !hangs.Load() {
-				return nil
-			}
-			<-died
-			time.Sleep(time.Second) // lets the clock advance even if Pebble keeps trying
-			return unix.EIO
+	anyWrite := func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }
+	tableSync := func(op errorfs.Op) bool {
+		return op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".sst")
+	}
+	// Of these stores' tables, only a compaction reads more than the blocks with their properties.
+	compactionRead := func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileReadAt && op.Offset == 0 }
+	giveUp := func(err error) error { return err }
+
+	for _, test := range []struct {
+		name   string
+		fails  func(errorfs.Op) bool
+		err    error
+		onFull func(error) error
+	}{
+		{"a flush", anyWrite, unix.EIO, giveUp},
+		{"a flush whose sync finds no space", tableSync, unix.ENOSPC, giveUp},
+		{"a compaction", compactionRead, unix.EIO, giveUp},
+		{"a compaction of an offline store", compactionRead, unix.EIO, nil},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				testDiskFailsInAWriteStall(t, test.fails, test.err, test.onFull)
+			})
 		})
+	}
+}
 
-		disk := vfs.NewMem()
-		options := Options{MemTableBytes: 1 << 20, OnFull: func(err error) error { return err }}.withDefaults()
-		m, err := openMetadata(errorfs.Wrap(disk, hangThenFail), "/", options)
-		check(t, err)
-
-		value := make([]byte, 64<<10)
-		set := func(key string) error {
-			return m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte(key), Value: value}}})
+func testDiskFailsInAWriteStall(t *testing.T, fails func(errorfs.Op) bool, failure error, onFull func(error) error) {
+	var dying atomic.Bool
+	var attempts atomic.Int64
+	died := make(chan struct{})
+	hangThenFail := errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if !dying.Load() || !fails(op) {
+			return nil
 		}
-		check(t, set("flushed"))
-		check(t, m.FlushMeta(t.Context()))
-
-		hangs.Store(true)
-		var committed int
-		refusal := make(chan error)
-		go func() {
-			for {
-				if err := set(strconv.Itoa(committed)); err != nil {
-					refusal <- err
-					return
-				}
-				committed++
-			}
-		}()
-		synctest.Wait() // until the commits stall
-		close(died)
-
-		select {
-		case err := <-refusal:
-			if !errors.Is(err, unix.EIO) {
-				t.Errorf("the commit failed with %v, want the disk's error", err)
-			}
-		case <-time.After(time.Hour):
-			t.Fatal("the commit is still waiting for the failed disk")
-		}
-
-		// Readers may still be running, and must not be told that the data is missing or damaged.
-		for i := range committed {
-			if _, err := m.Get([]byte(strconv.Itoa(i))); err != nil {
-				t.Fatalf("read commit %d of %d: %v", i, committed, err)
-			}
-		}
-		if err := m.close(); !errors.Is(err, unix.EIO) {
-			t.Errorf("close returned %v, want the disk's error", err)
-		}
-
-		// The disk is as it was at the last flush.
-		m, err = openMetadata(disk, "/", Options{}.withDefaults())
-		check(t, err)
-		_, err = m.Get([]byte("flushed"))
-		check(t, err)
-		if _, err := m.Get([]byte("0")); !errors.Is(err, store.ErrNotFound) {
-			t.Errorf("read a commit that was never flushed: got %v, want %v", err, store.ErrNotFound)
-		}
-		check(t, m.close())
+		<-died
+		attempts.Add(1)
+		time.Sleep(time.Second) // lets the clock advance even if Pebble keeps trying
+		return failure
 	})
+
+	disk := vfs.NewMem()
+	options := Options{MemTableBytes: 1 << 20, OnFull: onFull}.withDefaults()
+	m, err := openMetadata(errorfs.Wrap(disk, hangThenFail), "/", options)
+	check(t, err)
+
+	// All commits have one key in common, so that their tables overlap.
+	value := make([]byte, 64<<10)
+	set := func(key string) error {
+		return m.Commit(&store.Batch{Ops: []store.Op{
+			{Kind: store.OpSet, Key: []byte("common")},
+			{Kind: store.OpSet, Key: []byte(key), Value: value},
+		}})
+	}
+	check(t, set("flushed"))
+	check(t, m.FlushMeta(t.Context()))
+
+	dying.Store(true)
+	var committed int
+	refusal := make(chan error)
+	go func() {
+		for {
+			if err := set(strconv.Itoa(committed)); err != nil {
+				refusal <- err
+				return
+			}
+			committed++
+		}
+	}()
+	synctest.Wait() // until the commits stall
+	close(died)
+
+	select {
+	case err := <-refusal:
+		if !errors.Is(err, failure) {
+			t.Errorf("the commit failed with %v, want %v", err, failure)
+		}
+	case <-time.After(time.Hour):
+		t.Fatal("the commit is still waiting for the failed disk")
+	}
+
+	time.Sleep(time.Minute)
+	before := attempts.Load()
+	time.Sleep(time.Hour)
+	if retries := attempts.Load() - before; retries > 0 {
+		t.Errorf("the failed store has tried the disk %d more times", retries)
+	}
+
+	// Readers may still be running, and must not be told that the data is missing or damaged.
+	dying.Store(false)
+	for i := range committed {
+		if _, err := m.Get([]byte(strconv.Itoa(i))); err != nil {
+			t.Fatalf("read commit %d of %d: %v", i, committed, err)
+		}
+	}
+	if err := m.close(); !errors.Is(err, failure) {
+		t.Errorf("close returned %v, want %v", err, failure)
+	}
+
+	// The disk is as a crash would have left it.
+	m, err = openMetadata(disk, "/", Options{}.withDefaults())
+	check(t, err)
+	_, err = m.Get([]byte("flushed"))
+	check(t, err)
+	if _, err := m.Get([]byte(strconv.Itoa(committed - 1))); !errors.Is(err, store.ErrNotFound) {
+		t.Errorf("read the last commit, which was never flushed: got %v, want %v", err, store.ErrNotFound)
+	}
+	check(t, m.close())
 }
 
 // Metadata must not become durable unless BeforeFlush has succeeded.

@@ -152,9 +152,9 @@ type limitedDB struct {
 }
 
 // GetAllowedWithoutPermission implements pebble.DBForCompaction. It allows no compaction before the
-// database is open, or after a compaction has found damage or no space.
+// database is open, once it has failed, or after a compaction has found damage or no space.
 func (l limitedDB) GetAllowedWithoutPermission() int {
-	if !l.db.opened.Load() || l.db.damage.Load() != nil || l.db.space.starvedAt.Load() != nil {
+	if !l.db.opened.Load() || !l.db.healthy() || l.db.space.starvedAt.Load() != nil {
 		return 0
 	}
 	return l.DBForCompaction.GetAllowedWithoutPermission()
@@ -184,6 +184,9 @@ func (d *database) check() error {
 		return nil
 	}
 }
+
+// healthy reports whether the database has neither failed nor found damage in a compaction.
+func (d *database) healthy() bool { return d.check() == nil && d.damage.Load() == nil }
 
 // release drops a reference, and closes the database if that was the last.
 func (d *database) release() error {
@@ -237,7 +240,12 @@ func (m *metadata) openDatabase() (*database, error) {
 	db.records.init(&cache.records)
 	db.spans.init(cache, memTableBytes/2)
 
-	fs := &manifestFS{FS: db.files, db: db, beforeFlush: m.opt.BeforeFlush, unsaved: vfs.NewMem()}
+	fs := &manifestFS{
+		FS:          spaceFS{FS: db.files, meta: m, db: db},
+		db:          db,
+		beforeFlush: m.opt.BeforeFlush,
+		unsaved:     vfs.NewMem(),
+	}
 	options := &pebble.Options{
 		FS:                    fs,
 		Cache:                 cache.blocks,
@@ -245,7 +253,8 @@ func (m *metadata) openDatabase() (*database, error) {
 		FormatMajorVersion:    formatVersion,
 		MemTableSize:          m.opt.MemTableBytes,
 		L0CompactionThreshold: 4,
-		MaxManifestFileSize:   1 << 20, // the default would let it grow by 256 MiB on a full disk
+		L0StopWritesThreshold: math.MaxInt32, // spaceFS has its own limit: see stallSublevels
+		MaxManifestFileSize:   1 << 20,       // the default would let it grow by 256 MiB on a full disk
 		MaxOpenFiles:          max(m.opt.OpenFiles, minOpenTables),
 		Logger:                silentLogger{},
 		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
@@ -257,11 +266,7 @@ func (m *metadata) openDatabase() (*database, error) {
 	}
 	db.space.listen(options.EventListener)
 	if m.opt.OnFull != nil {
-		// spaceFS makes flushes wait for compactions itself, so Pebble's limit on level 0 is turned
-		// off: see stallSublevels.
-		fs.FS = spaceFS{FS: db.files, meta: m, db: db}
 		options.MemTableStopWritesThreshold = max(stallMemTables, int(minStallBytes/m.opt.MemTableBytes))
-		options.L0StopWritesThreshold = math.MaxInt32
 	}
 
 	db.scheduler = newScheduler(db)

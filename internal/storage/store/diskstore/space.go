@@ -167,8 +167,7 @@ func (d *Disk) collectMetadata(ctx context.Context, fraction float64) (more bool
 		return false, nil
 	}
 
-	healthy := db.damage.Load() == nil && db.check() == nil
-	if !healthy {
+	if !db.healthy() {
 		return false, nil
 	}
 	return db.compactStep(ctx)
@@ -229,7 +228,7 @@ func (d *database) compactStep(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
-// spaceFS is Pebble's file system if there is an Options.OnFull.
+// spaceFS makes Pebble's flushes wait for compactions and, if there is an Options.OnFull, for space.
 type spaceFS struct {
 	vfs.FS
 	meta *metadata
@@ -252,17 +251,21 @@ func (s spaceFS) retry(fn func() error) error {
 }
 
 // Create returns a file that gives up on a full disk if it is for a compaction, and otherwise one
-// that waits for space.
+// that waits for space. Without Options.OnFull, a full disk fails the store instead.
 func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	switch category {
-	case compactionCategory:
+	if category == flushCategory {
+		s.yieldToCompaction()
+	}
+	if s.meta.opt.OnFull == nil {
+		return s.FS.Create(name, category)
+	}
+
+	if category == compactionCategory {
 		f, err := s.FS.Create(name, category)
 		if err != nil {
 			return nil, wrapStarved(err)
 		}
 		return outputFile{File: f, fs: s}, nil
-	case flushCategory:
-		s.yieldToCompaction()
 	}
 
 	var f vfs.File
@@ -272,6 +275,9 @@ func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	})
 	if err != nil {
 		return nil, err
+	}
+	if category == flushCategory {
+		return flushFile{waitingFile{File: f, fs: s}}, nil
 	}
 	return waitingFile{File: f, fs: s}, nil
 }
@@ -328,6 +334,33 @@ func (f waitingFile) Write(b []byte) (done int, err error) {
 		return err
 	})
 	return done, err
+}
+
+// flushFile is a table that a flush writes. Some file systems find out only in a sync that they have
+// no space. A failed sync must not be repeated, but Pebble writes the whole table again at once, and
+// forever. So the sync calls Options.OnFull, which delays the next attempt or ends the attempts.
+type flushFile struct{ waitingFile }
+
+// SyncData is the sync with which Pebble finishes a table.
+func (f flushFile) SyncData() error { return f.awaitSpace(f.File.SyncData()) }
+
+// SyncTo is the sync that Pebble makes while it writes a table.
+func (f flushFile) SyncTo(length int64) (fullSync bool, err error) {
+	fullSync, err = f.File.SyncTo(length)
+	return fullSync, f.awaitSpace(err)
+}
+
+// awaitSpace calls Options.OnFull once if err means that the host is out of space. It returns err.
+func (f flushFile) awaitSpace(err error) error {
+	if !IsFull(err) {
+		return err
+	}
+
+	f.fs.db.space.waitingWrites.Add(1)
+	defer f.fs.db.space.stopWaiting()
+	waitErr := f.fs.meta.opt.OnFull(err)
+	f.fs.meta.opt.abandoned.Store(waitErr != nil)
+	return err
 }
 
 // outputFile is a table that a compaction writes.
