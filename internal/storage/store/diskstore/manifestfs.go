@@ -65,15 +65,15 @@ func (m *manifestFS) freeze(err error) {
 // Create hides the errors of a manifest. It also calls beforeFlush before each table (*.sst),
 // because tables are the only way in which metadata reaches the disk.
 func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := m.db.check(); err != nil && category == flushCategory {
-		m.freeze(err) // the manifest on disk must not list this table
-		return m.unsaved.Create(m.PathBase(name), category)
-	}
-
-	if m.beforeFlush != nil && strings.HasSuffix(name, ".sst") {
+	if m.beforeFlush != nil && strings.HasSuffix(name, ".sst") && m.db.check() == nil {
 		if err := m.beforeFlush(); err != nil {
 			m.freeze(err)
 		}
+	}
+
+	if err := m.db.check(); err != nil && category == flushCategory {
+		m.freeze(err) // the manifest on disk must not list this table
+		return m.unsaved.Create(m.PathBase(name), category)
 	}
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)

@@ -1,6 +1,7 @@
 package diskstore
 
 import (
+	"context"
 	"errors"
 	"strconv"
 	"strings"
@@ -57,7 +58,7 @@ func TestDiskFailsInAWriteStall(t *testing.T) {
 	}
 	// Of these stores' tables, only a compaction reads more than the blocks with their properties.
 	compactionRead := func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileReadAt && op.Offset == 0 }
-	giveUp := func(err error) error { return err }
+	giveUp := func(error) error { return context.Canceled }
 
 	for _, test := range []struct {
 		name   string
@@ -128,6 +129,9 @@ func testDiskFailsInAWriteStall(t *testing.T, fails func(errorfs.Op) bool, failu
 		if !errors.Is(err, failure) {
 			t.Errorf("the commit failed with %v, want %v", err, failure)
 		}
+		if IsFull(failure) && !errors.Is(err, context.Canceled) {
+			t.Errorf("the commit failed with %v, which lacks the error of OnFull", err)
+		}
 	case <-time.After(time.Hour):
 		t.Fatal("the commit is still waiting for the failed disk")
 	}
@@ -159,6 +163,50 @@ func testDiskFailsInAWriteStall(t *testing.T, fails func(errorfs.Op) bool, failu
 		t.Errorf("read the last commit, which was never flushed: got %v, want %v", err, store.ErrNotFound)
 	}
 	check(t, m.close())
+}
+
+// A compaction whose sync finds no space must pause until Collect resumes it. Pebble alone would
+// repeat it at once.
+func TestCompactionFindsNoSpaceInSync(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var refusals atomic.Int64
+		disk := vfs.NewMem()
+		fullForCompactions := fullInCompactions{FS: disk, full: errorfs.Wrap(disk, errorfs.InjectorFunc(
+			func(op errorfs.Op) error {
+				if op.Kind != errorfs.OpFileSyncData {
+					return nil
+				}
+				refusals.Add(1)
+				time.Sleep(time.Second) // lets the clock advance even if Pebble keeps trying
+				return unix.ENOSPC
+			}))}
+
+		m, err := openMetadata(fullForCompactions, "/", Options{OnFull: func(error) error { return nil }}.withDefaults())
+		check(t, err)
+		for range stallSublevels / 2 {
+			check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+			check(t, m.FlushMeta(t.Context()))
+		}
+
+		time.Sleep(time.Hour)
+		if got := refusals.Load(); got != 1 {
+			t.Errorf("the compaction was tried %d times, want once", got)
+		}
+		check(t, m.close())
+	})
+}
+
+// fullInCompactions creates the tables of compactions in another file system.
+type fullInCompactions struct {
+	vfs.FS
+	full vfs.FS
+}
+
+func (f fullInCompactions) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == compactionCategory {
+		return f.full.Create(name, category)
+	}
+	return f.FS.Create(name, category)
 }
 
 // Metadata must not become durable unless BeforeFlush has succeeded.

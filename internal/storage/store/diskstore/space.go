@@ -228,7 +228,7 @@ func (d *database) compactStep(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
-// spaceFS makes Pebble's flushes wait for compactions and, if there is an Options.OnFull, for space.
+// spaceFS makes Pebble's flushes wait for compactions and, with Options.OnFull, for space.
 type spaceFS struct {
 	vfs.FS
 	meta *metadata
@@ -245,7 +245,12 @@ func (s spaceFS) retry(fn func() error) error {
 
 	s.db.space.waitingWrites.Add(1)
 	defer s.db.space.stopWaiting()
-	err = s.meta.opt.retryIfFull(fn)
+	err = s.meta.opt.retryIfFull(func() error {
+		if err := s.db.check(); err != nil {
+			return err // space would no longer help
+		}
+		return fn()
+	})
 	s.meta.opt.abandoned.Store(IsFull(err))
 	return err
 }
@@ -288,6 +293,8 @@ func (s spaceFS) yieldToCompaction() {
 	if !s.db.opened.Load() {
 		return
 	}
+	s.db.checkBacklog() // after damage, there is no compaction to wait for
+
 	farBehind := s.db.Metrics().Levels[0].Sublevels >= stallSublevels
 	compactionGoesFirst := farBehind || s.freeBelow(s.meta.opt.KeptFree())
 	if !compactionGoesFirst {
@@ -336,9 +343,9 @@ func (f waitingFile) Write(b []byte) (done int, err error) {
 	return done, err
 }
 
-// flushFile is a table that a flush writes. Some file systems find out only in a sync that they have
-// no space. A failed sync must not be repeated, but Pebble writes the whole table again at once, and
-// forever. So the sync calls Options.OnFull, which delays the next attempt or ends the attempts.
+// flushFile is a table that a flush writes. Some file systems find out only in a sync that they
+// have no space. A failed sync must not be repeated, but Pebble writes the whole table again, at
+// once and forever. So the sync calls Options.OnFull, which delays the next attempt or ends them.
 type flushFile struct{ waitingFile }
 
 // SyncData is the sync with which Pebble finishes a table.
@@ -350,7 +357,8 @@ func (f flushFile) SyncTo(length int64) (fullSync bool, err error) {
 	return fullSync, f.awaitSpace(err)
 }
 
-// awaitSpace calls Options.OnFull once if err means that the host is out of space. It returns err.
+// awaitSpace calls Options.OnFull once if err means that the host is out of space. It returns err,
+// together with any error of OnFull.
 func (f flushFile) awaitSpace(err error) error {
 	if !IsFull(err) {
 		return err
@@ -360,7 +368,7 @@ func (f flushFile) awaitSpace(err error) error {
 	defer f.fs.db.space.stopWaiting()
 	waitErr := f.fs.meta.opt.OnFull(err)
 	f.fs.meta.opt.abandoned.Store(waitErr != nil)
-	return err
+	return errors.Join(waitErr, err)
 }
 
 // outputFile is a table that a compaction writes.
@@ -377,6 +385,15 @@ func (f outputFile) Write(b []byte) (int, error) {
 
 	n, err := f.File.Write(b)
 	return n, wrapStarved(err)
+}
+
+// SyncData ends the compaction with errStarved if the host reports a lack of space only now.
+func (f outputFile) SyncData() error { return wrapStarved(f.File.SyncData()) }
+
+// SyncTo is like SyncData.
+func (f outputFile) SyncTo(length int64) (fullSync bool, err error) {
+	fullSync, err = f.File.SyncTo(length)
+	return fullSync, wrapStarved(err)
 }
 
 // wrapStarved wraps err in errStarved if it means that the host is out of space.
