@@ -196,6 +196,41 @@ func TestCompactionFindsNoSpaceInSync(t *testing.T) {
 	})
 }
 
+// A flush that waits for space must give up when the database fails, whatever the failure is.
+func TestFailureEndsWaitForSpace(t *testing.T) {
+	for _, failure := range []error{unix.EIO, unix.ENOSPC} {
+		bubble.Test(t, func(t *testing.T) {
+			noTables := errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
+					return unix.ENOSPC
+				}
+				return nil
+			})
+			began := time.Now()
+			waitForADay := func(err error) error {
+				time.Sleep(time.Minute)
+				if time.Since(began) > 24*time.Hour {
+					return err
+				}
+				return nil
+			}
+
+			m, err := openMetadata(errorfs.Wrap(vfs.NewMem(), noTables), "/", Options{OnFull: waitForADay}.withDefaults())
+			check(t, err)
+			check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+			time.AfterFunc(time.Hour, func() { m.db.fail(failure) })
+
+			if err := m.FlushMeta(t.Context()); !errors.Is(err, failure) {
+				t.Errorf("the flush returned %v, want %v", err, failure)
+			}
+			_ = m.close() // it returns the failure too
+			if took := time.Since(began); took > 2*time.Hour {
+				t.Errorf("after %v, the store closed only after %v", failure, took)
+			}
+		})
+	}
+}
+
 // fullInCompactions creates the tables of compactions in another file system.
 type fullInCompactions struct {
 	vfs.FS

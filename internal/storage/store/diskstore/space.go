@@ -42,6 +42,10 @@ const (
 // errStarved ends a compaction for which there is no space.
 var errStarved = errors.New("no space for a compaction")
 
+// errFailed ends a write's wait for space once the database has failed. It does not wrap that
+// failure, which may itself be a lack of space, and would then keep the write waiting.
+var errFailed = errors.New("the database has failed")
+
 // footprint tracks the disk space of a database. Pebble's own figures may wait for the disk.
 type footprint struct {
 	committedPos, flushingPos, flushedPos atomic.Uint64 // positions in the stream of changes, in bytes
@@ -246,8 +250,8 @@ func (s spaceFS) retry(fn func() error) error {
 	s.db.space.waitingWrites.Add(1)
 	defer s.db.space.stopWaiting()
 	err = s.meta.opt.retryIfFull(func() error {
-		if err := s.db.check(); err != nil {
-			return err // space would no longer help
+		if s.db.check() != nil {
+			return errFailed
 		}
 		return fn()
 	})
