@@ -181,7 +181,8 @@ func TestCompactionFindsNoSpaceInSync(t *testing.T) {
 				return unix.ENOSPC
 			}))}
 
-		m, err := openMetadata(fullForCompactions, "/", Options{OnFull: func(error) error { return nil }}.withDefaults())
+		options := Options{OnFull: func(error) error { return nil }}.withDefaults()
+		m, err := openMetadata(fullForCompactions, "/", options)
 		check(t, err)
 		for range stallSublevels / 2 {
 			check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
@@ -215,7 +216,8 @@ func TestFailureEndsWaitForSpace(t *testing.T) {
 				return nil
 			}
 
-			m, err := openMetadata(errorfs.Wrap(vfs.NewMem(), noTables), "/", Options{OnFull: waitForADay}.withDefaults())
+			options := Options{OnFull: waitForADay}.withDefaults()
+			m, err := openMetadata(errorfs.Wrap(vfs.NewMem(), noTables), "/", options)
 			check(t, err)
 			check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
 			time.AfterFunc(time.Hour, func() { m.db.fail(failure) })
