@@ -337,11 +337,45 @@ func TestMoveLosesPower(t *testing.T) {
 			awaitSwitch()
 			cluster.await("the volume", func(v *api.VolumeStatus) bool { return v.Serving })
 		}
+		cluster.deleteUnusedFastParts()
 	}
 
 	t.Logf("%d MiB were written", writer.verify(t)>>20)
 	verifySmallFiles()
 	cluster.holdfast("volume", "check")
+}
+
+// deleteUnusedFastParts follows the advice of the first node's status until its SSD has only the
+// fast part that is in use. A power cut during a switch leaves another, which the node reports but
+// never deletes, and a few of those fill the test's small SSD.
+func (c *localCluster) deleteUnusedFastParts() {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Minute)
+	defer cancel()
+
+	for {
+		parts, err := fastpart.List(&datadir.Dir{Path: c.fast[0].Dir})
+		mustAll(c.t, err)
+		if len(parts) == 1 {
+			return
+		}
+
+		status, err := client.Local(c.Nodes[0].Dir).Status(ctx, true /* local */)
+		mustAll(c.t, err)
+		faults := status.NodeNamed(status.Node).Faults
+		for _, part := range parts {
+			namesPart := func(f api.Fault) bool { return f.Kind == api.FaultKept && strings.Contains(f.Detail, part) }
+			if slices.ContainsFunc(faults, namesPart) {
+				c.t.Logf("deleting %s, as the status advises", part)
+				c.holdfast("volume", "check")
+				mustAll(c.t, os.RemoveAll(part))
+			}
+		}
+
+		if !wait.Pause(ctx, time.Second) {
+			c.t.Fatalf("the SSD has the fast parts %q, want one; the status has the faults %+v", parts, faults)
+		}
+	}
 }
 
 // cutPower restarts all nodes. The given disks lose what was not flushed, and the others keep it,
