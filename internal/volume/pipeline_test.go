@@ -124,9 +124,19 @@ func TestReplayOnFullDisk(t *testing.T) {
 }
 
 func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
+	// The number itself depends on what the compiler inlines.
+	want := readUnwritten(t, 0 /* overwrites */)
+	if got := readUnwritten(t, 100 /* overwrites */); got > want {
+		t.Errorf("got %v allocations, want %v: none for the overwritten data", got, want)
+	}
+}
+
+// readUnwritten checks a read of blocks that have been overwritten a number of times, and are only
+// in the backlog. It returns the allocations with which the read takes its copy of them.
+func readUnwritten(t *testing.T, overwrites int) (allocations float64) {
 	leader := newSite(t)
 	ino := leader.create("f")
-	for range 100 {
+	for range overwrites {
 		leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
 	}
 	leader.ok(leader.write(ino, 0, newBlocks, false /* bulk */))
@@ -137,9 +147,7 @@ func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
 	span := content.Range{File: uint64(ino), First: 0, End: 2}
 	check(t, node.v.Blocks.ViewBlocks(func(records *content.Txn) { plan = records.Plan(span) }))
 	var objects store.Store
-	if got := testing.AllocsPerRun(10, func() { objects, _ = node.v.base.ObjectsFor(plan) }); got > 10 {
-		t.Errorf("got %v allocations, want none for the overwritten data", got)
-	}
+	allocations = testing.AllocsPerRun(10, func() { objects, _ = node.v.base.ObjectsFor(plan) })
 
 	// The entries' memory is reused before the read takes place.
 	for i, finished := range leader.log {
@@ -151,6 +159,7 @@ func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
 	if err != nil || faults.Any() || !slices.Equal(got, newBlocks) {
 		t.Errorf("got %.4x, %+v, %v, want %.4x", got, faults, err, newBlocks)
 	}
+	return allocations
 }
 
 func TestCheckpointSweepsWithoutWaitingForWrites(t *testing.T) {
