@@ -72,6 +72,7 @@ import (
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/feature"
 	"holdfast/internal/server/keyring"
 	"holdfast/internal/server/leader"
@@ -457,9 +458,8 @@ func (n *Node) open() error {
 		MayConfirm:   func(e *cluster.GroupEnded) error { return n.groupController.ConfirmEnded(e) },
 	})
 	if err != nil {
-		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. "+
-			"If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node",
-			err, n.id.Name)
+		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. %s",
+			err, remedyForOpening(n.id.Name, err))
 	}
 
 	n.assemble()
@@ -531,6 +531,16 @@ func (n *Node) open() error {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
 	return nil
+}
+
+// remedyForOpening says what to do about an error that keeps the named node from opening its copy
+// of the cluster's state. A disk that is merely full is no reason to give up the node's data.
+func remedyForOpening(name string, err error) string {
+	if capacity.IsFull(err) {
+		return "Free some space on the disk of its data directory, or enlarge it, and start the node again"
+	}
+	return "If its disk cannot be repaired, replace the node by running " +
+		"`holdfast node replace " + name + "` on another node"
 }
 
 // assemble creates the components that depend on the cluster state and on other nodes. Each step

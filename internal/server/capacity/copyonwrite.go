@@ -15,12 +15,9 @@ const (
 	freeingTime = 15 * time.Second
 )
 
-// hostSpace returns the zero value if the disk is simulated or cannot be measured. Space reports
-// the error.
-func (d *Disk) hostSpace() (space vfs.Space) {
-	if d.FS == nil && d.MeasureSpace == nil {
-		space, _ = vfs.SpaceOf(d.Data)
-	}
+// hostSpace has no Kind if the disk is simulated or cannot be measured. Space reports the error.
+func (d *Disk) hostSpace() vfs.Space {
+	space, _ := d.measure()
 	return space
 }
 
