@@ -47,17 +47,21 @@ func Load(fsys vfs.FS, data string) (*Ledger, error) {
 	l := &Ledger{fs: fsys, file: filepath.Join(data, "groups.json")}
 	groups := map[uint64]Entry{}
 	found, err := vfs.ReadJSON(fsys, l.file, &groups)
-	if found {
-		// A killed process may have replaced the file without making that durable.
-		err = fsys.SyncDir(data)
-	}
-	l.groups.Store(&groups)
-	l.Missing = !found
 	if err != nil {
 		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. "+
 			"Without it the node does not know what it has promised the other nodes: "+
 			"restore the file, or replace this node with a new machine using `holdfast node replace`", l.file, err)
 	}
+
+	// A killed process may have replaced the file without making that durable.
+	if found {
+		if err := fsys.SyncDir(data); err != nil {
+			return nil, fmt.Errorf("sync %s: %w. Check that its disk works and has free space", data, err)
+		}
+	}
+
+	l.groups.Store(&groups)
+	l.Missing = !found
 	return l, nil
 }
 

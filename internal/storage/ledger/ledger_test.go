@@ -1,9 +1,11 @@
 package ledger
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"holdfast/internal/storage/vfs"
@@ -64,5 +66,22 @@ func TestFailedWrite(t *testing.T) {
 	second := groups.Add(3, Entry{})
 	if first == nil || second == nil {
 		t.Errorf("adding twice without a directory: got %v and %v, want two errors", first, second)
+	}
+}
+
+// fullFS refuses to sync a directory, as a full Btrfs can.
+type fullFS struct{ vfs.FS }
+
+func (fullFS) SyncDir(string) error { return syscall.ENOSPC }
+
+func TestFullDiskIsNoReasonToReplaceTheNode(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "groups.json"), []byte(`{"0":{}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	_, err := Load(fullFS{vfs.OS()}, dir)
+	if !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "node replace") {
+		t.Errorf("got %v, want ENOSPC without advice to replace the node", err)
 	}
 }
