@@ -29,6 +29,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
@@ -267,10 +268,17 @@ func fullOptions() nodetest.Options {
 }
 
 // awaitOnly waits until the status has exactly the alerts with the given codes.
-func awaitOnly(c *nodetest.Cluster, codes ...string) (status api.Status) {
+func awaitOnly(c *nodetest.Cluster, codes ...string) api.Status {
+	c.T.Helper()
+	return awaitOnlyBesides(c, "" /* ignored */, codes...)
+}
+
+// awaitOnlyBesides is like awaitOnly, but ignores the alerts with one code.
+func awaitOnlyBesides(c *nodetest.Cluster, ignored string, codes ...string) (status api.Status) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
 		status, _ = c.Nodes[0].API().Status(c.Context(), false)
+		status.Alerts = slices.DeleteFunc(status.Alerts, func(a api.Alert) bool { return a.Code == ignored })
 		hasCode := func(a api.Alert, code string) bool { return a.Code == code }
 		return status.Node != "" && slices.EqualFunc(status.Alerts, codes, hasCode)
 	}, func() string {
@@ -634,7 +642,16 @@ func testLastByte(t *testing.T, options nodetest.Options) {
 		takeAll(c, fmt.Sprint("stolen-", i))
 		c.MustRead(reader, "keep", noise)
 	}
-	awaitOnly(c, "volume-full")
+
+	// The cluster's log overwrites space that it has reserved, but a full ZFS pool refuses that too.
+	// A node can therefore miss an entry that the others have stored, until it gets space.
+	var ignored string
+	space, err := vfs.SpaceOf(c.Nodes[0].Dir)
+	c.Must(err)
+	if space.Kind == vfs.ZFS {
+		ignored = "node-behind"
+	}
+	awaitOnlyBesides(c, ignored, "volume-full")
 	c.MustRead(c.Mount("3", "/data"), "keep", noise)
 
 	for _, n := range c.Nodes {
