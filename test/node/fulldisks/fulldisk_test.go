@@ -643,8 +643,8 @@ func testLastByte(t *testing.T, options nodetest.Options) {
 		c.MustRead(reader, "keep", noise)
 	}
 
-	// The cluster's log overwrites space that it has reserved, but a full ZFS pool refuses that too.
-	// A node can therefore miss an entry that the others have stored, until it gets space.
+	// The cluster's log overwrites space that it has reserved, but a full ZFS pool refuses that
+	// too. A node can therefore miss an entry that the others have stored, until it gets space.
 	var ignored string
 	space, err := vfs.SpaceOf(c.Nodes[0].Dir)
 	c.Must(err)
