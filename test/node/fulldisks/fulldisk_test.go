@@ -540,6 +540,9 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			if n.Fast != "" {
 				bytes += nodetest.Usage(filepath.Join(n.Fast, datadir.FastParts))
 			}
+			if fastFills {
+				bytes -= min(bytes, tableBytes(n), unnoticedGarbage)
+			}
 			used = max(used, bytes)
 		}
 		return used < 36<<20
@@ -558,6 +561,22 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for i, g := range gluttons[:3] {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
+}
+
+// unnoticedGarbage is what an idle copy's tables may keep of a hoard (see KNOWN_ISSUES.md). Pebble
+// takes each deleted record for one of average size, and an idle copy tolerates an eighth of
+// garbage. So about 25 may stay beside the 175 records of the emptied volume, and each of them can
+// be a snapshot's copy of a directory's attributes, with almost 1 MiB.
+const unnoticedGarbage = 32 << 20
+
+// tableBytes returns the disk space of the metadata's tables in a node's fast parts.
+func tableBytes(n *nodetest.Node) (total uint64) {
+	pattern := filepath.Join(n.Fast, datadir.FastParts, "*", "store", "meta", "*", "*.sst")
+	tables, _ := filepath.Glob(pattern) // the pattern is valid
+	for _, table := range tables {
+		total += nodetest.Usage(table)
+	}
+	return total
 }
 
 // deletionOnSecond matches the advice to delete a snapshot of volume w.
