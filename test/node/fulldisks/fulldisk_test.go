@@ -547,7 +547,8 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		}
 		return used < 36<<20
 	}, func() string {
-		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36:\n%s", used>>20, largeFiles(c))
+		return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB besides any unnoticed garbage, want less than 36:\n%s",
+			used>>20, largeFiles(c))
 	})
 
 	// One compaction may have freed it all, and each replica measures its disk once a second.
@@ -566,12 +567,12 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 // unnoticedGarbage is what an idle copy's tables may keep of a hoard (see KNOWN_ISSUES.md). Pebble
 // takes each deleted record for one of average size, and an idle copy tolerates an eighth of
 // garbage. So about 25 may stay beside the 175 records of the emptied volume, and each of them can
-// be a snapshot's copy of a directory's attributes, with almost 1 MiB.
+// be a snapshot's copy of a directory's attributes, with almost 1 MiB. The rest is a margin.
 const unnoticedGarbage = 32 << 20
 
-// tableBytes returns the disk space of the metadata's tables in a node's fast parts.
+// tableBytes returns the disk space of the metadata's tables in a node's fast part of volume v.
 func tableBytes(n *nodetest.Node) (total uint64) {
-	pattern := filepath.Join(n.Fast, datadir.FastParts, "*", "store", "meta", "*", "*.sst")
+	pattern := filepath.Join(n.Fast, datadir.FastParts, "v-*", "store", "meta", "*", "*.sst")
 	tables, _ := filepath.Glob(pattern) // the pattern is valid
 	for _, table := range tables {
 		total += nodetest.Usage(table)
