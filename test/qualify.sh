@@ -9,13 +9,26 @@ run_qualification_part() {
 	case $1 in
 	standard) .ci/run | awk '{ print } /^note: left out/ { partial = 1 } END { exit partial }' ;;
 	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
-	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h ;;
+	power-cuts) ./dev setup scale && cut_power ;;
 	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;
 	life) ./dev life 2000 ;;
 	fuzz) ./dev fuzz ;;
 	speed) compare_speed ;;
 	*) ./dev test-long "$1" ;;
 	esac
+}
+
+# cut_power runs the power cuts on ext4 and XFS side by side, since they mostly wait for nodes to
+# start. Each has a mount namespace of its own. Otherwise any guest that another test starts would
+# inherit the mounts of the nodes' disks, and keep them from being remounted after a cut.
+cut_power() {
+	local kind job jobs=() status=0
+	for kind in ext4 xfs; do
+		HOLDFAST_FILESYSTEMS=$kind unshare --mount ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h &
+		jobs+=($!)
+	done
+	for job in "${jobs[@]}"; do wait "$job" || status=1; done
+	return $status
 }
 
 # compare_speed fails if a workload is clearly slower than with the previous release. The two
