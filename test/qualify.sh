@@ -18,9 +18,9 @@ run_qualification_part() {
 	esac
 }
 
-# cut_power runs the power cuts on ext4 and XFS side by side, since they mostly wait for nodes to
-# start. Each has a mount namespace of its own. Otherwise any guest that another test starts would
-# inherit the mounts of the nodes' disks, and keep them from being remounted after a cut.
+# cut_power runs the power cuts on ext4 and XFS side by side, each in a mount namespace of its own.
+# Otherwise any guest that another test starts would inherit the mounts of the nodes' disks, and
+# keep them from being remounted after a cut.
 cut_power() {
 	local kind job jobs=() status=0
 	for kind in ext4 xfs; do
