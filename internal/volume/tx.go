@@ -142,6 +142,12 @@ func (tx *Tx) Resolve(h schema.Handle, rule exportfs.Rule) (*schema.Inode, nfsst
 	return inode, nfsstatus.OK
 }
 
+// MarksSubtree reports whether Resolve may still accept handles of the export that it will refuse
+// once a job has found the files with hard links in a nested export.
+func (tx *Tx) MarksSubtree(export uint32) bool {
+	return tx.Handles().ChecksSubtree(export) && tx.meta.Jobs.Has(schema.JobMark, 0 /* dataset */)
+}
+
 // Inode returns an inode as clients see it, or ErrStale if there is none. gen is the result of
 // Generation, or 0 to match any.
 func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status) {

@@ -197,3 +197,6 @@ const SuggestedDelegations = release12
 // UnprotectedClaims revokes a recalled delegation whose holder cannot return it, because it lacks
 // the flavor or the transport that the export has come to demand.
 const UnprotectedClaims = release12
+
+// DelegationTerms records in each delegation by which rule its holder was admitted.
+const DelegationTerms = release12

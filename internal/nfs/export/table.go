@@ -41,15 +41,12 @@ type member struct {
 	listIndex int
 }
 
-// answer holds a client's rules for ports below firstUnprivilegedPort and for any port
-// at all. The unresolved rules may apply instead, depending on names that have not been resolved.
+// answer holds a client's rules for privileged ports and for any port at all. The unresolved rules
+// may apply instead, depending on names that have not been resolved.
 type answer struct {
 	reservedPort, anyPort                     []exportfs.Rule
 	reservedPortUnresolved, anyPortUnresolved []volume.UnresolvedRule
 }
-
-// firstUnprivilegedPort is the first unprivileged port, IPPORT_RESERVED.
-const firstUnprivilegedPort = 1024
 
 // NewTable returns a table without exports, which looks up host names with resolver.
 func NewTable(resolver Resolver) *Table {
@@ -160,7 +157,7 @@ func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).r
 // admit requests from unprivileged ports.
 func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 	rules := t.answer(client.Addr())
-	if isUnprivileged(client) {
+	if !exportfs.IsPrivilegedPort(client.Port()) {
 		return rules.anyPort
 	}
 	return rules.reservedPort
@@ -172,17 +169,10 @@ func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 // the result.
 func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
 	rules := t.answer(client.Addr())
-	if isUnprivileged(client) {
+	if !exportfs.IsPrivilegedPort(client.Port()) {
 		return rules.anyPortUnresolved
 	}
 	return rules.reservedPortUnresolved
-}
-
-// isUnprivileged reports whether the client's port is unprivileged. Port 0 is not a real port, and
-// so proves no privilege.
-func isUnprivileged(client netip.AddrPort) bool {
-	port := client.Port()
-	return port == 0 || port >= firstUnprivilegedPort
 }
 
 // answer returns the rules for an address, from the cache if possible.

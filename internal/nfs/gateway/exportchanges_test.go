@@ -72,6 +72,10 @@ func TestChangedExportRecalls(t *testing.T) {
 		"nothing changes":            nil,
 		"the holder is locked out":   func(h *harness) { h.rules = []exportfs.Rule{{Export: 1}} },
 		"delegations are turned off": func(h *harness) { h.noDelegations = true },
+		"the holder is squashed":     func(h *harness) { h.rules[0].Squash = exportfs.SquashAll },
+		"the holder needs TLS": func(h *harness) {
+			h.rules[0].Security.Refused = 1 << exportfs.TransportPlain
+		},
 		"a rollback leaves the file alone": func(h *harness) {
 			h.admin(createSnapshotCommand())
 			h.admin(rollbackCommand())
@@ -94,6 +98,89 @@ func TestChangedExportRecalls(t *testing.T) {
 				t.Errorf("got the recalls %v, want some: %t", h.recalls(), change != nil)
 			}
 		})
+	}
+}
+
+// TestNewLeaderRecallsByOldRules changes a holder's rule while the volume has no leader, so that
+// only the replicated state can tell by which rule a delegation was granted.
+func TestNewLeaderRecallsByOldRules(t *testing.T) {
+	grants := map[string]func(*testing.T) *harness{
+		"offered": func(t *testing.T) *harness {
+			h, _ := delegated(t)
+			return h
+		},
+		"logged": func(t *testing.T) *harness {
+			h := newHarness(t)
+			h.newSessionOf("b").create("f")
+			h.pass(time.Second)
+			if !h.newCallableSession("a").ask("f", wantReadDelegation).delegated {
+				t.Fatal("the file was not delegated")
+			}
+			return h
+		},
+	}
+
+	for _, tc := range []struct {
+		name    string
+		change  func(*exportfs.Rule)
+		recalls bool
+	}{
+		{"no change", func(*exportfs.Rule) {}, false},
+		{"read-only", func(rule *exportfs.Rule) { rule.ReadOnly = true }, false},
+		{"squashing", func(rule *exportfs.Rule) { rule.Squash = exportfs.SquashRoot }, true},
+		{"another anonymous user", func(rule *exportfs.Rule) { rule.AnonUID = 900 }, true},
+		{"fewer groups", func(rule *exportfs.Rule) { rule.NamedGroups = true }, true},
+		{"Kerberos", func(rule *exportfs.Rule) { rule.Security.Grants[0].Flavor = exportfs.FlavorKrb5p }, true},
+	} {
+		for kind, grant := range grants {
+			t.Run(tc.name+"/"+kind, func(t *testing.T) {
+				h := grant(t)
+				tc.change(&h.rules[0])
+				h.failOver()
+				h.g.Tick()
+				h.applyAll()
+
+				if recalled := len(h.recalls()) > 0; recalled != tc.recalls {
+					t.Errorf("got the recalls %v, want some: %t", h.recalls(), tc.recalls)
+				}
+			})
+		}
+	}
+}
+
+func TestSecureExportRecallsFromUnprivilegedPorts(t *testing.T) {
+	for port, recalls := range map[uint16]bool{700: false, 40000: true} {
+		h := newHarness(t)
+		h.conn.addr = netip.AddrPortFrom(h.conn.addr.Addr(), port)
+		h.newSessionOf("b").create("f")
+		h.pass(time.Second)
+		h.newCallableSession("a").ask("f", wantReadDelegation)
+
+		for _, secure := range []bool{false, true} {
+			h.secure = secure
+			h.g.Tick()
+			h.applyAll()
+			if got, want := len(h.recalls()) > 0, recalls && secure; got != want {
+				t.Errorf("port %d, secure %t: recalled: got %t, want %t", port, secure, got, want)
+			}
+		}
+	}
+}
+
+// TestNestedExportRecalls exports an existing directory. The handles of the outer export keep their
+// seals, so only the terms of a delegation show that its file may have become another export's.
+func TestNestedExportRecalls(t *testing.T) {
+	h, _ := delegated(t)
+	_, err := h.propose(h.mkdir("team"))
+	h.must(err)
+	h.applyAll()
+
+	h.setExports(schema.ExportSpec{Path: testExport}, schema.ExportSpec{Path: testExport + "/team", MayShare: true})
+	h.g.Tick()
+	h.applyAll()
+
+	if len(h.recalls()) == 0 {
+		t.Error("got no recall, want one")
 	}
 }
 

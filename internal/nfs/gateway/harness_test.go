@@ -128,6 +128,8 @@ type harness struct {
 	noDelegations bool
 	// onlyOld restricts delegations to old files.
 	onlyOld bool
+	// secure makes the leader believe that the export admits only privileged ports.
+	secure bool
 
 	t      testing.TB
 	g      *Gateway
@@ -167,7 +169,10 @@ func newHarnessAt(t testing.TB, version uint32) *harness {
 		Replies: program3, Delegates: func(uint32) bool { return !h.noDelegations && !h.onlyOld },
 		DelegatesOld:     func(uint32) bool { return h.onlyOld },
 		CouldDelegateOld: func(uint32) bool { return h.noDelegations && !h.onlyOld },
-		Admits:           func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
+		Rule: func(client netip.AddrPort, export uint32) (exportfs.Rule, bool) {
+			refusesPort := h.secure && !exportfs.IsPrivilegedPort(client.Port())
+			return h.rules[0], h.rules[0].Export == export && !refusesPort
+		},
 	})
 	programs := []volume.Program{
 		program4,

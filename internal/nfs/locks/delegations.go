@@ -67,12 +67,17 @@ const (
 // of the loss.
 func (p phase) lost() bool { return p >= revoked }
 
+// Terms stands for the rules by which the holder of a delegation was allowed to read the file. The
+// table only stores it. It is 0 before clusterversion.DelegationTerms.
+type Terms uint64
+
 // delegation is one client's delegation of one file. A revoked delegation has no file.
 type delegation struct {
 	id     uint64
 	client *Client
 	file   *file
 	handle string
+	terms  Terms
 	phase  phase
 	// overdue is true if the recall was not answered in time, so that a conflicting request revokes
 	// the delegation.
@@ -111,8 +116,10 @@ type Recall struct {
 // Delegate grants a read delegation to a client that has just opened a file for reading, if the
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
-func (t *Delegations) Delegate(kv KV, id ClientID, ino schema.Ino, handle []byte, now int64) (StateID, bool) {
-	candidate := &delegation{handle: string(handle)}
+func (t *Delegations) Delegate(
+	kv KV, id ClientID, ino schema.Ino, handle []byte, terms Terms, now int64,
+) (StateID, bool) {
+	candidate := &delegation{handle: string(handle), terms: terms}
 	granted := t.delegate(kv, id, t.index.files[ino], candidate, now)
 	if granted == nil {
 		return StateID{}, false
@@ -379,8 +386,17 @@ const (
 	AllFiles
 )
 
-// Entitlement returns the Coverage of an export for a client at an address.
-type Entitlement func(client ClientID, addr string, export uint32) Coverage
+// Holding stands for the delegations that a client at an address has in one export, on the same
+// terms.
+type Holding struct {
+	Client ClientID
+	Addr   string
+	Export uint32
+	Terms  Terms
+}
+
+// Entitlement returns which delegations of a holding may stay.
+type Entitlement func(Holding) Coverage
 
 // Scan holds the inputs with which Outdated last found nothing. It saves visiting every delegation
 // each second while apply waits. The zero value is ready for use.
@@ -391,15 +407,20 @@ type Scan struct {
 	answers map[holding]Coverage
 }
 
-// holding stands for a client's delegations in one export.
+// holding is a Holding that follows the client to a new address.
 type holding struct {
 	client *Client
 	export uint32
+	terms  Terms
+}
+
+func (h holding) current() Holding {
+	return Holding{Client: h.client.id, Addr: h.client.addr, Export: h.export, Terms: h.terms}
 }
 
 func (s *Scan) sameAnswers(entitled Entitlement) bool {
 	for key, coverage := range s.answers {
-		if entitled(key.client.id, key.client.addr, key.export) != coverage {
+		if entitled(key.current()) != coverage {
 			return false
 		}
 	}
@@ -407,9 +428,9 @@ func (s *Scan) sameAnswers(entitled Entitlement) bool {
 }
 
 // Outdated returns the sorted IDs of the delegations that should be recalled and have not been yet.
-// A delegation should be recalled if its file handle is stale, or if entitled, for its holder and
-// its export, returns NoFiles, or returns OldFiles and the file was recently locked. If handles is
-// nil, file handles are not checked. now is a Unix time in nanoseconds.
+// A delegation should be recalled if its file handle is stale, or if entitled returns NoFiles for
+// its holding, or returns OldFiles and the file was recently locked. If handles is nil, file
+// handles are not checked. now is a Unix time in nanoseconds.
 func (t *Delegations) Outdated(last *Scan, handles *schema.Handles, now int64, entitled Entitlement) (ids []uint64) {
 	// Handles go stale only when the volume replaces its Handles.
 	sameHandles := last.table == t && last.handles == handles
@@ -424,10 +445,10 @@ func (t *Delegations) Outdated(last *Scan, handles *schema.Handles, now int64, e
 			continue
 		}
 
-		key := holding{client: delegation.client, export: t.ExportOf(id)}
+		key := holding{client: delegation.client, export: t.ExportOf(id), terms: delegation.terms}
 		coverage, known := answers[key]
 		if !known {
-			coverage = entitled(delegation.client.id, delegation.client.addr, key.export)
+			coverage = entitled(key.current())
 			answers[key] = coverage
 		}
 
@@ -852,6 +873,7 @@ const (
 	overdueBit = 1 << 31
 	offeredBit = 1 << 30
 	silentBit  = 1 << 29 // needs clusterversion.PromptRevocation
+	termsBit   = 1 << 28 // the terms follow the handle
 )
 
 func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
@@ -865,6 +887,9 @@ func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
 	if delegation.silent {
 		phaseAndFlags |= silentBit
 	}
+	if delegation.terms != 0 {
+		phaseAndFlags |= termsBit
+	}
 
 	ino := schema.Ino(0)
 	if delegation.file != nil {
@@ -876,6 +901,9 @@ func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
 	e.Uint32(phaseAndFlags)
 	e.Uint64(uint64(ino))
 	e.String(delegation.handle)
+	if delegation.terms != 0 {
+		e.Uint64(uint64(delegation.terms))
+	}
 	kv.Put(t.numberKey(keyDelegation, delegation.id), e.Bytes())
 }
 
@@ -887,11 +915,14 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	delegation := &delegation{
 		id:      keyNumber(key),
 		client:  client,
-		phase:   phase(phaseAndFlags &^ (overdueBit | offeredBit | silentBit)),
+		phase:   phase(phaseAndFlags &^ (overdueBit | offeredBit | silentBit | termsBit)),
 		silent:  phaseAndFlags&silentBit != 0,
 		overdue: phaseAndFlags&overdueBit != 0,
 		offered: phaseAndFlags&offeredBit != 0,
 		handle:  d.String(MaxStoredBytes),
+	}
+	if phaseAndFlags&termsBit != 0 {
+		delegation.terms = Terms(d.Uint64())
 	}
 
 	if client == nil || d.Err() != nil || delegation.phase > expired {

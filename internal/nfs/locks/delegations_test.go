@@ -7,6 +7,9 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
+// anyTerms are the terms of the delegations in these tests.
+const anyTerms Terms = 1
+
 const second = int64(1e9)
 
 // delegated returns a world in which clients hold delegations of inode 5, which they have opened
@@ -17,7 +20,7 @@ func delegated(t *testing.T, owners ...string) (table *world, ids []ClientID, si
 	for _, owner := range owners {
 		id := table.client(owner)
 		open := table.open(id, "o", 5, AccessRead, 0)
-		sid, ok := table.Delegations.Delegate(table.kv, id, 5, []byte("fh"), 100*second)
+		sid, ok := table.Delegations.Delegate(table.kv, id, 5, []byte("fh"), anyTerms, 100*second)
 		if !ok {
 			t.Fatalf("%s gets no delegation, want one", owner)
 		}
@@ -52,19 +55,19 @@ func TestDelegationEligibility(t *testing.T) {
 			})
 			w.want("LockV3", st, nfsstatus.OK)
 		}, false},
-		{"twice", func(w *world, id, _ ClientID) { w.Delegations.Delegate(w.kv, id, 5, handle, 100*second) }, false},
+		{"twice", func(w *world, id, _ ClientID) { w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second) }, false},
 		{"after a recall", func(w *world, id, other ClientID) {
-			w.Delegations.Delegate(w.kv, id, 5, handle, 100*second)
+			w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second)
 			w.Delegations.BreakDelegations(w.kv, other, 5, 100*second)
 			_, _ = w.Delegations.ReturnDelegation(w.kv, id, 5, w.Delegations.Recalls()[0].StateID)
 		}, false},
 		{"long after a recall", func(w *world, id, other ClientID) {
-			w.Delegations.Delegate(w.kv, id, 5, handle, 100*second)
+			w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second)
 			w.Delegations.BreakDelegations(w.kv, other, 5, 40*second)
 			_, _ = w.Delegations.ReturnDelegation(w.kv, id, 5, w.Delegations.Recalls()[0].StateID)
 		}, true},
 		{"after it was late", func(w *world, id, other ClientID) {
-			w.Delegations.Delegate(w.kv, id, 5, handle, 40*second)
+			w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 40*second)
 			w.Delegations.BreakDelegations(w.kv, other, 5, 40*second)
 			w.Delegations.MarkOverdue(w.kv, w.delegationOf(id))
 			w.Delegations.BreakDelegations(w.kv, other, 5, 40*second)
@@ -84,7 +87,7 @@ func TestDelegationEligibility(t *testing.T) {
 			w.open(id, "o", 5, AccessRead, 0)
 
 			tc.do(w, id, other)
-			if _, ok := w.Delegations.Delegate(w.kv, id, 5, handle, 100*second); ok != tc.want {
+			if _, ok := w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second); ok != tc.want {
 				t.Errorf("given: %v, want %v", ok, tc.want)
 			}
 			w.check()
@@ -183,7 +186,7 @@ func TestLateClientReturnsAll(t *testing.T) {
 	id := w.client("a")
 	for ino := range schema.Ino(3) {
 		w.open(id, "o", ino, AccessRead, 0)
-		if _, ok := w.Delegations.Delegate(w.kv, id, ino, []byte("fh"), 100*second); !ok {
+		if _, ok := w.Delegations.Delegate(w.kv, id, ino, []byte("fh"), anyTerms, 100*second); !ok {
 			t.Fatalf("inode %d: got no delegation, want one", ino)
 		}
 	}
@@ -254,7 +257,7 @@ func TestOverdueAddress(t *testing.T) {
 	world := newWorld(t)
 	delegate := func(id ClientID, ino schema.Ino, now int64) bool {
 		world.open(id, "o", ino, AccessRead, 0)
-		_, ok := world.Delegations.Delegate(world.kv, id, ino, []byte("fh"), now)
+		_, ok := world.Delegations.Delegate(world.kv, id, ino, []byte("fh"), anyTerms, now)
 		return ok
 	}
 
@@ -330,7 +333,7 @@ func TestLengthOfPenalty(t *testing.T) {
 	w, ids, _ := delegated(t, "silent")
 	id := ids[0]
 	w.Delegations.upgraded = true
-	w.Delegations.Offer(w.kv, id, 6, []byte("fh"), now)
+	w.Delegations.Offer(w.kv, id, 6, []byte("fh"), anyTerms, now)
 	ignored := w.Delegations.HeldOf(6)[0]
 	wantPenalty := func(ino schema.Ino, length int64) {
 		t.Helper()
@@ -353,15 +356,15 @@ func TestOutdatedNoticesChanges(t *testing.T) {
 	const now = 100 * second
 	for name, change := range map[string]func(w *world, entitled *ClientID){
 		"export": func(_ *world, entitled *ClientID) { *entitled = 0 },
-		"grant":  func(w *world, _ *ClientID) { w.Delegations.Offer(w.kv, w.client("b"), 6, []byte("fh"), now) },
+		"grant":  func(w *world, _ *ClientID) { w.Delegations.Offer(w.kv, w.client("b"), 6, []byte("fh"), anyTerms, now) },
 		"lock": func(w *world, _ *ClientID) {
 			w.index.history.now = now
 			w.index.history.record(w.kv, 5)
 		},
 	} {
 		w, ids, _ := delegated(t, "a")
-		entitled := func(id ClientID, _ string, _ uint32) Coverage {
-			if id == ids[0] {
+		entitled := func(held Holding) Coverage {
+			if held.Client == ids[0] {
 				return OldFiles
 			}
 			return NoFiles

@@ -19,9 +19,9 @@ func (t *Delegations) MayOffer(id ClientID, ino schema.Ino) bool {
 }
 
 // Offer is like Delegate for a file that the client has not opened yet.
-func (t *Delegations) Offer(kv KV, id ClientID, ino schema.Ino, handle []byte, now int64) {
+func (t *Delegations) Offer(kv KV, id ClientID, ino schema.Ino, handle []byte, terms Terms, now int64) {
 	file := t.index.fileFor(ino)
-	offer := &delegation{handle: string(handle), offered: true}
+	offer := &delegation{handle: string(handle), terms: terms, offered: true}
 	if added := t.delegate(kv, id, file, offer, now); added == nil {
 		// The file's entry may have been created only for this offer.
 		t.index.pruneFile(file)
@@ -43,10 +43,10 @@ func (t *Delegations) findOffer(id ClientID, ino schema.Ino) *delegation {
 }
 
 // Offered returns the stateid of an offered delegation, if it can be granted to a client that has
-// opened the file with the given handle.
-func (t *Delegations) Offered(id ClientID, ino schema.Ino, handle []byte) (StateID, bool) {
+// opened the file with the given handle, and on the given terms.
+func (t *Delegations) Offered(id ClientID, ino schema.Ino, handle []byte, terms Terms) (StateID, bool) {
 	delegation := t.findOffer(id, ino)
-	if delegation == nil || delegation.handle != string(handle) {
+	if delegation == nil || delegation.handle != string(handle) || delegation.terms != terms {
 		return StateID{}, false
 	}
 	if delegation.phase != held || !t.delegable(delegation.file) {

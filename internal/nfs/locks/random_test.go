@@ -160,7 +160,7 @@ func (r *randomOps) delegation() {
 
 	switch percent := r.rng.IntN(100); {
 	case percent < 55:
-		sid, ok := r.Delegations.Delegate(r.kv, id, ino, []byte("fh"), r.now)
+		sid, ok := r.Delegations.Delegate(r.kv, id, ino, []byte("fh"), Terms(ino), r.now)
 		r.note("delegate", sid, ok)
 		if ok {
 			r.keep(sid, nfsstatus.OK)

@@ -65,6 +65,7 @@ type delegationOffer struct {
 type wish struct {
 	client         locks.ClientID
 	handle         schema.Handle
+	terms          locks.Terms
 	cred           schema.Cred
 	wantsNeighbors bool
 	// onlyOld restricts the neighbors to those that were old at madeAt, a Unix time in nanoseconds.
@@ -81,6 +82,7 @@ type offerList struct {
 type begunOffer struct {
 	client locks.ClientID
 	handle schema.Handle
+	terms  locks.Terms
 }
 
 type endedOffer struct {
@@ -130,6 +132,26 @@ func decodeOffers(d *xdr.Decoder) (offers offerList) {
 	return offers
 }
 
+// encodeTerms appends the terms of the offers that begin, at the end of a settlement. Before
+// clusterversion.DelegationTerms they have none, and nothing is appended.
+func (l *offerList) encodeTerms(e *xdr.Encoder) {
+	if !slices.ContainsFunc(l.begun, func(offer begunOffer) bool { return offer.terms != 0 }) {
+		return
+	}
+	for _, offer := range l.begun {
+		e.Uint64(uint64(offer.terms))
+	}
+}
+
+func (l *offerList) decodeTerms(d *xdr.Decoder) {
+	if d.Remaining() == 0 {
+		return
+	}
+	for i := range l.begun {
+		l.begun[i].terms = locks.Terms(d.Uint64())
+	}
+}
+
 // applyOffers ends and begins offers in the table.
 func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
 	delegations := p.table.Delegations
@@ -145,7 +167,7 @@ func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
 	var buf [schema.HandleBytes]byte
 	for _, offer := range offers.begun {
 		handle := tx.Handles().Append(buf[:0], offer.handle)
-		delegations.Offer(kv, offer.client, offer.handle.Ino, handle, tx.Now())
+		delegations.Offer(kv, offer.client, offer.handle.Ino, handle, offer.terms, tx.Now())
 	}
 }
 
@@ -153,18 +175,18 @@ func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
 // offer is a delegation that was logged in advance, and is granted only once. If the file has no
 // offer for this client, grantOffer asks for one for later OPENs. handle is the encoding of fh's
 // handle.
-func (b *bypass) grantOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
+func (b *bypass) grantOffer(fh *filehandle, handle []byte, terms locks.Terms) (locks.StateID, bool) {
 	c := b.c
 	offer := b.opens.offers.byFile[clientFile{client: c.client, ino: fh.handle.Ino}]
 	if offer == nil {
-		b.wishForOffer(fh)
+		b.wishForOffer(fh, terms)
 		return locks.StateID{}, false
 	}
 	if offer.granted || offer.ending {
 		return locks.StateID{}, false
 	}
 
-	stateid, ok := c.program.table.Delegations.Offered(c.client, fh.handle.Ino, handle)
+	stateid, ok := c.program.table.Delegations.Offered(c.client, fh.handle.Ino, handle, terms)
 	offer.granted = ok
 	return stateid, ok
 }
@@ -173,7 +195,7 @@ func (b *bypass) grantOffer(fh *filehandle, handle []byte) (locks.StateID, bool)
 // with nearby inode numbers. If no more neighborhoods may be offered for now (see maxScans), or an
 // earlier wish covers the neighbors, it asks for the file alone, provided that Notes.Delegate
 // recommends that.
-func (b *bypass) wishForOffer(fh *filehandle) {
+func (b *bypass) wishForOffer(fh *filehandle, terms locks.Terms) {
 	c := b.c
 	offers := &b.opens.offers
 	neighborhood := c.program.cfg.Neighborhood
@@ -199,6 +221,7 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 	offers.wishes = append(offers.wishes, wish{
 		client:         c.client,
 		handle:         fh.handle,
+		terms:          terms,
 		cred:           cred,
 		wantsNeighbors: neighbors,
 		onlyOld:        c.notes.OnlyOld,
@@ -243,7 +266,7 @@ func (f *Leader) findOffers() (found []begunOffer) {
 	unlogged.mu.Unlock()
 
 	for _, w := range wishes {
-		found = append(found, begunOffer{client: w.client, handle: w.handle})
+		found = append(found, begunOffer{client: w.client, handle: w.handle, terms: w.terms})
 		if w.wantsNeighbors {
 			// Peek may call the function again, which must then drop what it has appended.
 			before := len(found)
@@ -280,7 +303,8 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, program *Progr
 			listable[inode.Parent] = w.mayList(tx, inode.Parent, export.Root)
 		}
 		if listable[inode.Parent] {
-			found = append(found, begunOffer{client: w.client, handle: tx.HandleIn(w.handle.Export, w.handle, inode)})
+			handle := tx.HandleIn(w.handle.Export, w.handle, inode)
+			found = append(found, begunOffer{client: w.client, handle: handle, terms: w.terms})
 		}
 	}
 	return found

@@ -69,7 +69,10 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 		// Unless the file is settled, a writer may have an open that the table does not know.
 		allowed = c.notes.Delegate && c.program.table.Opens.Settled(c.tx, g.inode.Ino)
 	}
-	if !allowed {
+	// While the subtree check may be wrong about a file, a nested export can still take it away, and
+	// the terms would not show that.
+	export := g.fh.handle.Export
+	if !allowed || c.tx.MarksSubtree(export) {
 		return locks.StateID{}, false
 	}
 
@@ -81,10 +84,11 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 
 	var buf [schema.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.handle)
+	terms := c.terms(export)
 	if unlogged {
-		return c.bypass.grantOffer(&g.fh, handle)
+		return c.bypass.grantOffer(&g.fh, handle, terms)
 	}
-	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, c.tx.Now())
+	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, terms, c.tx.Now())
 }
 
 // wantRenewals has the leader hold the client's renewals if a writer may need the delegation that

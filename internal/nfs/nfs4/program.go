@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -52,8 +53,9 @@ type Config struct {
 	// CouldDelegateOld, if set, reports whether an export has no delegations, but DelegatesOld
 	// would give it some; see Leader.Rereading. Only the leader calls it.
 	CouldDelegateOld func(export uint32) bool
-	// Admits, if set, reports whether an export admits an address. Only the leader calls it.
-	Admits func(addr netip.Addr, export uint32) bool
+	// Rule, if set, returns a client's rule for an export, and false if the export does not admit
+	// it. Only the leader calls it.
+	Rule func(client netip.AddrPort, export uint32) (exportfs.Rule, bool)
 	// HoldsRenewals says that the node passes replies to Leader.HoldRenewal. Only the leader uses
 	// it.
 	HoldsRenewals bool

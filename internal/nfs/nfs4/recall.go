@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -334,15 +333,13 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 // granted, because an export has changed or an old file has been locked. Their holders send no
 // requests, and would never learn of that. The caller holds the tables' lock.
 func (f *Leader) outdatedCommands(tx *volume.Tx) [][]byte {
-	cfg := &f.program.cfg
-	entitled := func(id locks.ClientID, addr string, export uint32) locks.Coverage {
-		client, err := netip.ParseAddrPort(addr)
-		if err == nil && cfg.Admits != nil && !cfg.Admits(client.Addr(), export) {
+	entitled := func(held locks.Holding) locks.Coverage {
+		if !f.program.termsHold(tx, held) {
 			return locks.NoFiles
 		}
 
-		coverage := f.program.coverage(export, tx.Version())
-		if coverage == locks.OldFiles && !f.program.table.IsLinux(id) {
+		coverage := f.program.coverage(held.Export, tx.Version())
+		if coverage == locks.OldFiles && !f.program.table.IsLinux(held.Client) {
 			return locks.NoFiles
 		}
 		return coverage

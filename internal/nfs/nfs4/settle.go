@@ -126,6 +126,7 @@ func (s *settlement) encode() []byte {
 	e.Bool(s.begin)
 	e.Bool(s.end)
 	e.Bool(s.finished)
+	s.offers.encodeTerms(e)
 	return e.Bytes()
 }
 
@@ -154,6 +155,7 @@ func (s *settlement) decode(d *xdr.Decoder) {
 	s.begin = d.Bool()
 	s.end = d.Bool()
 	s.finished = d.Bool()
+	s.offers.decodeTerms(d)
 }
 
 // applySettlement decodes and applies a settlement. The caller reports an error of d.

@@ -167,8 +167,7 @@ func ruleFor(req *volume.Request, proc, export uint32) (exportfs.Rule, bool) {
 
 // fromPrivilegedPort reports whether a call comes from a port that only root may use.
 func fromPrivilegedPort(req *volume.Request) bool {
-	port := req.Client.Port()
-	return port > 0 && port < 1024
+	return exportfs.IsPrivilegedPort(req.Client.Port())
 }
 
 // fromRoot reports whether a call is known to come from root on the client. The port of a datagram

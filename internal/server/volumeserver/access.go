@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
@@ -45,8 +46,8 @@ func newAccess(env environment, machine platform.Platform) *access {
 	return a
 }
 
-// setExports applies the configured exports.
-func (a *access) setExports(spec *config.VolumeSpec) error {
+// setExports applies the configured exports. version is the cluster version.
+func (a *access) setExports(spec *config.VolumeSpec, version uint32) error {
 	table, err := spec.Table()
 	if err != nil {
 		return err
@@ -66,7 +67,9 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 
 	a.readOnly.Store(&readOnly)
 	a.opensAudited.Store(&opensAudited)
-	a.restrictions.note(a.exports.Exports(), table)
+	if version < clusterversion.DelegationTerms {
+		a.restrictions.note(a.exports.Exports(), table)
+	}
 	return a.exports.Set(table)
 }
 
@@ -101,11 +104,10 @@ func (a *access) couldDelegateOld(export uint32) bool {
 	return a.spec.Load().Delegations == config.DelegationsAuto && writable && !a.auditsOpens(export)
 }
 
-// admits reports whether an export admits an address.
-func (a *access) admits(addr netip.Addr, export uint32) bool {
-	request := volume.Request{Rules: a.exports.Rules(addr)}
-	_, listed := request.ListedRule(export)
-	return listed
+// rule returns a client's rule for an export, and false if the export does not admit the client.
+func (a *access) rule(client netip.AddrPort, export uint32) (exportfs.Rule, bool) {
+	request := volume.Request{Rules: a.exports.RulesFrom(client)}
+	return request.ListedRule(export)
 }
 
 // mayAdmit reports whether an export admits an address, or may do so once host names are resolved.

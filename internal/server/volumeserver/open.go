@@ -52,7 +52,7 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 	}()
 	defer catchOpening(&err, server.log)
 
-	if err := server.access.setExports(&vol.Spec); err != nil {
+	if err := server.access.setExports(&vol.Spec, server.host.State().Version); err != nil {
 		return nil, err
 	}
 
@@ -62,7 +62,7 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 		DelegatesOld:     server.access.delegatesOld,
 		CouldDelegateOld: server.access.couldDelegateOld,
 		Unwritable:       server.access.unwritable,
-		Admits:           server.access.admits,
+		Rule:             server.access.rule,
 
 		HoldsRenewals: true,
 		Backlogged:    func() bool { return server.requests.stalls.backlogged() },

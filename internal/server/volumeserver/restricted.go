@@ -16,9 +16,9 @@ import (
 const restrictionTime = 30 * time.Second
 
 // restrictions remembers which exports may have just become stricter. The holder of a delegation
-// opens and reads its file without a request, so a new rule reaches it only through a recall. A
-// delegation does not record the credential or the transport for which it was granted, so all those
-// of such an export are recalled. The zero value is ready for use.
+// opens and reads its file without a request, so a new rule reaches it only through a recall. Before
+// clusterversion.DelegationTerms, a delegation does not record the rule by which it was granted, so
+// all those of such an export are recalled. The zero value is ready for use.
 type restrictions struct {
 	// ends maps an export's ID to the end of its restrictionTime.
 	ends atomic.Pointer[map[uint32]time.Time]
@@ -50,7 +50,7 @@ func (r *restrictions) isRecent(export uint32) bool {
 }
 
 // restrictedPaths returns the exports of old in which next may keep a client that they still admit
-// from reading a file. Those that no longer admit a client need no entry; see access.admits.
+// from reading a file. Those that no longer admit a client need no entry; see access.rule.
 func restrictedPaths(old, next []exportfs.Export) (paths []string) {
 	before := make(map[string]*exportfs.Export, len(old))
 	for i := range old {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/wire/exportfs"
@@ -27,7 +28,7 @@ func specOf(exports ...string) *config.VolumeSpec {
 	return spec
 }
 
-func TestStricterExportHasNoDelegationsForAWhile(t *testing.T) {
+func TestStricterExportHasNoDelegationsDuringUpgrade(t *testing.T) {
 	const data, other = "/data 10.0.0.0/24:rw", "/other 10.0.0.0/24:rw"
 	for _, tc := range []struct {
 		name    string
@@ -55,7 +56,7 @@ func TestStricterExportHasNoDelegationsForAWhile(t *testing.T) {
 					t.Helper()
 					spec := specOf(append([]string{other}, exports...)...)
 					rights.spec.Store(spec)
-					if err := rights.setExports(spec); err != nil {
+					if err := rights.setExports(spec, clusterversion.DelegationTerms-1); err != nil {
 						t.Fatal(err)
 					}
 				}

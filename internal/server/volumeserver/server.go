@@ -196,7 +196,7 @@ func (s *Server) useSpec(old, spec *config.VolumeSpec) {
 
 	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
 	// exports stay in effect.
-	err := s.access.setExports(spec)
+	err := s.access.setExports(spec, s.host.State().Version)
 	s.problems.SetResult(api.FaultNotInEffect, "the list of exports", err)
 
 	s.spec.Store(spec)

@@ -180,6 +180,10 @@ func (s *Handles) ChecksSubtree(export uint32) bool {
 	return checks
 }
 
+// SubtreeSince returns a log index that changes whenever the subtree check begins to keep the
+// export's clients out of another directory. It is 0 unless ChecksSubtree is true.
+func (s *Handles) SubtreeSince(export uint32) uint64 { return s.subtreeChecked[export] }
+
 // ChecksAnySubtree reports whether ChecksSubtree is true for any export.
 func (s *Handles) ChecksAnySubtree() bool { return len(s.subtreeChecked) > 0 }
 

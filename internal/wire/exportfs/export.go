@@ -57,6 +57,13 @@ type Options struct {
 	NoSnapshotDir bool
 }
 
+// IsPrivilegedPort reports whether only root can send from a port, as the option secure demands.
+// Port 0 is not a real port, and so proves no privilege.
+func IsPrivilegedPort(port uint16) bool {
+	const firstUnprivilegedPort = 1024 // IPPORT_RESERVED
+	return port > 0 && port < firstUnprivilegedPort
+}
+
 // DefaultOptions returns the defaults of exports(5): read-only, with root squashed to the user
 // nobody.
 func DefaultOptions() Options {
