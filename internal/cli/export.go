@@ -89,7 +89,8 @@ func newExportAdd(o *options) *cobra.Command {
 Inside another export, only the new client list applies, so also list that export's clients if they
 are to keep their access. An existing directory stays in that export's snapshots, backups and quota,
 unless you give --quota or --snapshots. It gets that export's audit setting unless you give --audit.
-A warning names the other protections that end there.
+If that export has sec=, xprtsec=, all_squash or no_snapdir, each entry must repeat the option or
+name its opposite. A warning names the other protections that end there.
 
 ` + clientHelp + `
 
@@ -124,6 +125,11 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 					"omit them, and use chown or chmod on a client", args[0])
 			}
 
+			if export.Refer == "" {
+				if err := o.checkOmissions(cmd, args[0], export.Clients, path.Dir(export.Path)); err != nil {
+					return err
+				}
+			}
 			if err := o.offerOuterClients(cmd, args[0], &export); err != nil {
 				return err
 			}
@@ -190,6 +196,32 @@ func (o *options) offerOuterClients(cmd *cobra.Command, name string, export *con
 		return usagef("%q is neither yes nor no: nothing was changed", word)
 	}
 	return nil
+}
+
+// checkOmissions refuses the client list of a new export in the named volume if it would drop a
+// restriction, such as Kerberos, merely by not mentioning it. The restrictions are those of the
+// export that contains dir. A warning would come too late, when the files are already exposed.
+func (o *options) checkOmissions(cmd *cobra.Command, name string, clients []config.Client, dir string) error {
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return err
+	}
+	spec, err := volumeOf(cfg, name)
+	if err != nil {
+		return err
+	}
+
+	origin := spec.ExportOf(dir)
+	var remedies []string
+	for _, omission := range origin.Omissions(clients) {
+		remedies = append(remedies, fmt.Sprintf("for %s, add %s to keep that restriction, or %s to do without it",
+			omission.Client.Match, omission.Keep, omission.Drop))
+	}
+	if len(remedies) == 0 {
+		return nil
+	}
+	return usagef("nothing was changed: the new export would not have the restrictions of %s. In --client, %s",
+		origin.Path, strings.Join(remedies, "; "))
 }
 
 // requestedAudit returns the audit setting to send for a new export in the named volume. audit is
@@ -584,7 +616,8 @@ func newExportRemove(o *options) *cobra.Command {
 		Use:   "remove VOLUME PATH",
 		Short: "Stop exporting a directory",
 		Long: `Remove an export. Clients that have it mounted lose access immediately. The files and snapshots stay in
-the volume and become available if you export the directory again.
+the volume and become available if you export the directory again. Inside another export, that
+export's clients can then use the files.
 
 --delete-data also deletes the directory with everything below it and all its snapshots, even if the
 export was removed earlier. This cannot be undone, and is refused while a snapshot is locked, or while

@@ -494,6 +494,9 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 				To:      cleanPath(args[3]),
 				Clients: clients,
 			}
+			if err := o.checkOmissions(cmd, args[0], clients, request.Path); err != nil {
+				return err
+			}
 			request.Audit, err = o.requestedAudit(cmd, settings.value().Audit, args[0], request.Path, request.To)
 			if err != nil {
 				return err

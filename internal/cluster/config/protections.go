@@ -60,6 +60,9 @@ func (v *VolumeSpec) LossWarnings(from, to *Export) []string {
 // admits starts the item of lostProtections for a client that only the destination admits.
 const admits = "admits "
 
+// forClient stands between an export option and the client that loses it, in such an item.
+const forClient = " for "
+
 // lossWarnings puts a result of lostProtections into one warning, or returns nil if it is empty.
 func (v *VolumeSpec) lossWarnings(from, to *Export, lost []string) []string {
 	if len(lost) == 0 {
@@ -276,7 +279,7 @@ func lostRestrictions(source, destination []Client) []string {
 	var lost []string
 	compare := func(origin, entry *exportfs.Client) {
 		for _, option := range origin.Options.LostIn(entry.Options) {
-			lost = append(lost, option+" for "+entry.Match.String())
+			lost = append(lost, option+forClient+entry.Match.String())
 		}
 	}
 
@@ -303,6 +306,57 @@ func lostRestrictions(source, destination []Client) []string {
 
 	slices.Sort(lost)
 	return slices.Compact(lost)
+}
+
+// Omission is a restriction that files would lose only because an entry of a client list is silent
+// about it, so that the default applies.
+type Omission struct {
+	Client Client
+	// Keep is the export option that keeps the restriction, and Drop the one that gives it up.
+	Keep, Drop string
+}
+
+// permissiveDefaults holds the defaults that restrict nothing, by the name of the option that does.
+// The other restrictions are in force unless an entry says otherwise.
+var permissiveDefaults = map[string]string{
+	"sec":        "sec=sys",
+	"xprtsec":    "xprtsec=none:tls:mtls",
+	"all_squash": "no_all_squash",
+	"no_snapdir": "snapdir",
+}
+
+// Omissions returns the restrictions of the export e, which may be nil, that its files would lose
+// under another client list although that list does not say so.
+func (e *Export) Omissions(clients []Client) []Omission {
+	if e == nil || e.Refer != "" {
+		return nil
+	}
+
+	lost := lostRestrictions(e.Clients, clients)
+
+	var omissions []Omission
+	for _, client := range clients {
+		match, err := exportfs.ParseMatch(client.Match)
+		if err != nil {
+			continue // Validation reports it.
+		}
+
+		for _, item := range lost {
+			keep, concernsClient := strings.CutSuffix(item, forClient+match.String())
+			drop, lostByDefault := permissiveDefaults[optionName(keep)]
+			decides := func(option string) bool { return optionName(option) == optionName(drop) }
+			if concernsClient && lostByDefault && !slices.ContainsFunc(client.Options, decides) {
+				omissions = append(omissions, Omission{Client: client, Keep: keep, Drop: drop})
+			}
+		}
+	}
+	return omissions
+}
+
+// optionName returns an export option without its value.
+func optionName(option string) string {
+	name, _, _ := strings.Cut(option, "=")
+	return name
 }
 
 // parseClientList parses a client list. It omits invalid entries, which validation reports.

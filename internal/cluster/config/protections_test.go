@@ -78,3 +78,37 @@ func TestNestingWarnings(t *testing.T) {
 		}
 	}
 }
+
+func TestOmissions(t *testing.T) {
+	for _, tc := range []struct{ outer, inner, want string }{
+		{"rw", "ro", ""},
+		{"ro", "rw,no_root_squash,insecure", ""},
+		{"sec=krb5p", "rw", "sec=krb5p"},
+		{"sec=krb5p", "sec=krb5", ""},
+		{"sec=krb5p:sys", "rw", ""},
+		{"xprtsec=mtls", "sec=krb5p", "xprtsec=mtls"},
+		{"all_squash", "rw", "all_squash"},
+		{"no_snapdir", "rw", "no_snapdir"},
+		{"sec=krb5,xprtsec=tls", "rw", "sec=krb5,xprtsec=tls"},
+	} {
+		outer := &Export{Clients: []Client{{Match: "10.0.0.0/24", Options: strings.Split(tc.outer, ",")}}}
+		entry := func(more ...string) []Client {
+			return []Client{{Match: "10.0.0.7", Options: append(strings.Split(tc.inner, ","), more...)}}
+		}
+
+		var keep, drop []string
+		for _, omission := range outer.Omissions(entry()) {
+			keep = append(keep, omission.Keep)
+			drop = append(drop, omission.Drop)
+		}
+		if got := strings.Join(keep, ","); got != tc.want {
+			t.Errorf("%s in %s: got the omissions %q, want %q", tc.inner, tc.outer, got, tc.want)
+		}
+
+		for _, advice := range [][]string{keep, drop} {
+			if len(parseClientList(entry(advice...))) == 0 || len(outer.Omissions(entry(advice...))) > 0 {
+				t.Errorf("%s in %s: adding %q does not help", tc.inner, tc.outer, advice)
+			}
+		}
+	}
+}

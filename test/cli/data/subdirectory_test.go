@@ -34,6 +34,23 @@ func newHomeSite(t *testing.T) (site *clitest.Fleet, repository string) {
 	return site, repository
 }
 
+func TestNewExportMustMentionRestrictions(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site, _ := newHomeSite(t)
+		run := site.On("a")
+		run(cli.ExitOK, "export", "set", "main", "/home", "--client", everyone+",xprtsec=mtls")
+
+		for _, command := range [][]string{
+			{"export", "add", "main", "/home/web"},
+			{"snapshot", "clone", "main", "/home", "monday", "/copy"},
+		} {
+			out := run(cli.ExitUsage, append(command, "--client", everyone)...)
+			clitest.Mentions(t, out, "nothing was changed", "add xprtsec=mtls to keep", "xprtsec=none:tls:mtls")
+			run(cli.ExitOK, append(command, "--client", everyone+",xprtsec=none:tls:mtls")...)
+		}
+	})
+}
+
 // walk looks up a path from the root of a mount.
 func walk(site *clitest.Fleet, mounted nfsclient.Client, path string) (handle nfsclient.Handle, err error) {
 	handle = mounted.Root()
