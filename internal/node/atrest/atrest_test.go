@@ -55,7 +55,9 @@ func TestEncrypted(t *testing.T) {
 		"unknown": {"ebs", "ebspart", "virtio", "iscsi", "verity", "diskless", "halfvirtual", "btrfs"},
 	} {
 		for _, name := range names {
-			if got := (Disk{sysfsDir: devices[name]}).Encryption(); got != want {
+			disk := Find(sys, sys, false /* declared */)
+			disk.sysfsDir = devices[name]
+			if got := disk.Encryption(); got != want {
 				t.Errorf("%s: %s, want %s", name, got, want)
 			}
 
@@ -63,7 +65,8 @@ func TestEncrypted(t *testing.T) {
 			if want == "yes" {
 				wantDeclared = "yes"
 			}
-			if got := (Disk{sysfsDir: devices[name], declaredEncrypted: true}).Encryption(); got != wantDeclared {
+			disk.declaredEncrypted = true
+			if got := disk.Encryption(); got != wantDeclared {
 				t.Errorf("%s with a declaration: %s, want %s", name, got, wantDeclared)
 			}
 		}
