@@ -114,6 +114,9 @@ with an empty data directory.
 The command is refused if the old node still responds; use ` + "`holdfast node remove`" + ` instead, which first
 moves its copies to other nodes. --force replaces it anyway, and may lose data that only it has.
 
+Until the old node has been away for a minute, it may only be restarting. Without --force, a machine
+at another address can use the token only after that.
+
 The command is also refused if a volume has no leader without the old node. If its disk is
 permanently lost, run ` + "`holdfast recover`" + ` first.
 

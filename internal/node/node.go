@@ -597,7 +597,8 @@ func (n *Node) assembleReplicas() {
 // assembleAdministration creates the parts that serve administrators and keep the membership.
 func (n *Node) assembleAdministration() {
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
-	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
+	access := workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}
+	n.joinService.CheckReplacement = access.CheckReplacement
 	n.problems = report.NewProblems(n.log)
 	n.secrets = secretstore.Store{
 		Self:    n.id.Node,

@@ -154,9 +154,13 @@ func (c *Cluster) Join(ctx context.Context, node *Node, role cluster.Role) error
 }
 
 // Replace replaces a member with a machine, which may be the member's own machine without its data.
+// For another machine it is forced, or it would have to wait a minute for the member to restart.
 func (c *Cluster) Replace(ctx context.Context, old, replacement *Node) error {
 	replacement.Role = old.Role
 	c.drop(old)
+	if replacement.peer() != old.peer() {
+		return c.join(ctx, replacement, "node", "replace", old.Name, "--force")
+	}
 	return c.join(ctx, replacement, "node", "replace", old.Name)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 )
 
@@ -111,7 +112,7 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 		return result, errNoLeaderToReplace(status)
 	}
 	if !request.Force {
-		if err := a.CheckLost(ctx, old.Name); err != nil {
+		if err := a.checkUnforced(ctx, old); err != nil {
 			return result, err
 		}
 	}
@@ -126,13 +127,50 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 				"the node is removed from the cluster and its copies are rebuilt from the others; "+
 				"data that only it has is lost", old.Name),
 		}
-	} else if !request.Force && old.State == api.NodeSilent && !old.Gone() {
+	} else if !request.Force && mayBeRestarting(old) {
 		result.Warnings = []string{
 			fmt.Sprintf("node %s is not known to have been away for a minute, so it may only be restarting: "+
-				"use this token only if its disk is lost", old.Name),
+				"until it has, only a machine at its own address can use this token", old.Name),
 		}
 	}
 	return result, err
+}
+
+// checkUnforced returns an error if only a forced request may get a token to replace a node. The
+// token itself does no harm, so a node that may be restarting is left to CheckReplacement. That
+// knows the new machine, and does not drive anyone to a forced token, which skips all checks.
+func (a Access) checkUnforced(ctx context.Context, old *api.NodeStatus) error {
+	state, err := a.Cluster.State(ctx)
+	if err != nil {
+		return err
+	}
+	if isCheckedAtJoin := state.Version >= clusterversion.ReplaceIfLost; !isCheckedAtJoin {
+		return a.CheckReplacement(ctx, old.Name, "" /* peer */)
+	}
+	return a.CheckLost(ctx, old.Name)
+}
+
+// mayBeRestarting reports whether a node has been silent too briefly to count as lost.
+func mayBeRestarting(node *api.NodeStatus) bool { return node.State == api.NodeSilent && !node.Gone() }
+
+// CheckReplacement returns an error unless a machine at the address peer may take a node's place
+// now. That cannot be undone: the node's copies are given up before the new ones exist. A machine
+// that joins at the node's own address need not wait, because the node cannot come back there.
+func (a Access) CheckReplacement(ctx context.Context, name, peer string) error {
+	if err := a.CheckLost(ctx, name); err != nil {
+		return err
+	}
+
+	node, err := nodeOf(a.status(ctx), name)
+	if err != nil {
+		return err
+	}
+	if hasOwnAddress := peer != "" && peer == node.Peer; mayBeRestarting(node) && !hasOwnAddress {
+		return conflict("node %s is not known to have been away for a minute, so it may only be restarting: "+
+			"repeat this command in a minute. `holdfast node replace %[1]s --force` does not wait, "+
+			"but may lose data that only that node has", name)
+	}
+	return nil
 }
 
 func errNoLeaderToReplace(status *api.Status) error {

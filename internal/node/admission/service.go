@@ -46,9 +46,9 @@ type Cluster interface {
 
 // Service is a node's join service. It admits machines to the cluster and signs certificates.
 type Service struct {
-	// CheckLost returns an error unless the named node can be replaced without harm. It must be set
-	// before the service is used.
-	CheckLost func(ctx context.Context, node string) error
+	// CheckReplacement returns an error unless a machine at the address peer can replace the named
+	// node without harm. It must be set before the service is used.
+	CheckReplacement func(ctx context.Context, node, peer string) error
 
 	cluster Cluster
 	id      *identity.Identity // who this node is; its keys are in the vault
@@ -114,11 +114,10 @@ func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Respo
 		return nil, err
 	}
 
-	// The node to be replaced may have come back since the token was made.
+	// The node to be replaced may have come back since the token was made, or be about to.
 	if known.IfLost && state.NodeNamed(known.Replaces) != nil {
-		if err := o.CheckLost(ctx, known.Replaces); err != nil {
-			return nil, fmt.Errorf("the token is for a lost node, but `holdfast node replace` would now refuse: %w",
-				err)
+		if err := o.CheckReplacement(ctx, known.Replaces, request.Peer); err != nil {
+			return nil, fmt.Errorf("the token is still valid, but only for a lost node: %w", err)
 		}
 	}
 

@@ -44,8 +44,35 @@ func TestReplacedNodeReturns(t *testing.T) {
 		site.Add("d")
 		args := []string{"join", token.Address, "--token", token.Token, "--name", "d"}
 		clitest.Mentions(t, site.On("d")(cli.ExitFailed, args...), "node c is still responding")
+
+		// A restart of the old node is no chance to use the token either.
 		site.Kill(site.Machines["c"])
+		clitest.Mentions(t, site.On("d")(cli.ExitFailed, args...), "may only be restarting")
+		time.Sleep(70 * time.Second)
 		site.On("d")(cli.ExitOK, args...)
+	})
+}
+
+// TestRestartingNodeIsNotReplaced gives the place of a node that has just stopped to another
+// machine.
+func TestRestartingNodeIsNotReplaced(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		site.AwaitAlerts()
+		site.Add("d")
+		replace := func(want int, flags ...string) string {
+			var token api.TokenResult
+			site.Decode("a", &token, append([]string{"node", "replace", "c"}, flags...)...)
+			return site.On("d")(want, "join", token.Address, "--token", token.Token, "--name", "d")
+		}
+
+		site.Kill(site.Machines["c"])
+		clitest.Mentions(t, replace(cli.ExitFailed), "may only be restarting", "--force")
+		site.Start(site.Machines["c"])
+		site.AwaitAlerts()
+
+		site.Kill(site.Machines["c"])
+		replace(cli.ExitOK, "--force")
 	})
 }
 
