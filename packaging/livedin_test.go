@@ -286,7 +286,7 @@ func (o *office) replaceNode() {
 }
 
 func (o *office) exportSubdirectory() {
-	o.says("a", "holdfast export add main /home/web --client 10.0.0.91:ro",
+	o.says("a", "holdfast export add main /home/web --client 10.0.0.91:ro --yes",
 		"stay in the snapshots, backups and quota of /home", "--add-client")
 	o.await("w", "! touch /mnt/web/index.html")
 	o.must("a", "holdfast export set main /home/web --add-client 10.0.0.0/24:rw,no_root_squash")

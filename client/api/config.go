@@ -60,6 +60,8 @@ type Change struct {
 	PartOf string `json:"part_of,omitempty"`
 	// DirectoryExists is set by the dry run for a new export whose directory is known to exist.
 	DirectoryExists bool `json:"directory_exists,omitzero"`
+	// DirectoryIsNew is set by the dry run for a new export whose directory is known not to exist.
+	DirectoryIsNew bool `json:"directory_is_new,omitzero"`
 }
 
 // ApplyRequest replaces the whole configuration atomically.

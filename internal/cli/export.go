@@ -17,6 +17,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/shell"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/exportfs"
 )
@@ -85,6 +86,7 @@ func newExportAdd(o *options) *cobra.Command {
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
 		Long: `Export a directory of a volume so that clients can mount it. The directory is created if necessary.
+Taking an existing directory from another export's clients needs confirmation on a terminal, or --yes.
 
 Inside another export, only the new client list applies, so also list that export's clients if they
 are to keep their access. An existing directory stays in that export's snapshots, backups and quota,
@@ -94,7 +96,8 @@ name its opposite. A warning names the other protections that end there.
 
 ` + clientHelp + `
 
-Exit code: 0 if clients can mount the directory, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if clients can mount the directory, 2 if the command line is wrong or not confirmed, 1
+otherwise.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw'
   holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --uid 900 --gid 900
   holdfast export add main /team --client '10.0.0.0/24:rw' --quota 500GiB --snapshots hourly=24,daily=7
@@ -159,16 +162,17 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 	}
 
 	clientFlag(cmd, &entries, "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
-	cmd.Flags().BoolP("yes", "y", false, "ask no questions, and confirm the lock of a snapshot schedule")
+	cmd.Flags().BoolP("yes", "y", false,
+		"confirm that an outer export's other clients are shut out, or that snapshots are locked")
 	settings.register(o, cmd)
 	return cmd
 }
 
 // offerOuterClients asks a user at a terminal whether the clients of an enclosing export are to be
-// admitted to a new export too, and adds them to its list if so. A script gets the list that it has
-// given, because it may mean to shut them out.
+// admitted to a new export too, and adds them to its list if so. A script must either list them, or
+// confirm with --yes that it means to shut them out.
 func (o *options) offerOuterClients(cmd *cobra.Command, name string, export *config.Export) error {
-	if yes, _ := cmd.Flags().GetBool("yes"); yes || !o.canPrompt() {
+	if yes, _ := cmd.Flags().GetBool("yes"); yes {
 		return nil
 	}
 	cfg, err := ask(cmd, o, o.config)
@@ -184,6 +188,10 @@ func (o *options) offerOuterClients(cmd *cobra.Command, name string, export *con
 	if len(others) == 0 {
 		return nil
 	}
+	if !o.canPrompt() {
+		return o.refuseShutOut(cmd, spec, export, others)
+	}
+
 	question := fmt.Sprintf("Only its own client list applies in %s. May the clients of %s (%s) use it too? "+
 		"Type yes or no: ", export.Path, spec.ExportOf(export.Path).Path, clientList(others))
 	word, _, err := o.prompt(cmd.Context(), question)
@@ -196,6 +204,28 @@ func (o *options) offerOuterClients(cmd *cobra.Command, name string, export *con
 		return usagef("%q is neither yes nor no: nothing was changed", word)
 	}
 	return nil
+}
+
+// refuseShutOut returns an error unless a new export's directory is known to be new too, so that
+// the clients in others lose nothing.
+func (o *options) refuseShutOut(
+	cmd *cobra.Command, spec *config.VolumeSpec, export *config.Export, others []config.Client,
+) error {
+	plan, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.UpdateExport(ctx, spec.Name, api.ExportRequest{Export: *export, New: true, DryRun: true})
+	})
+	// Earlier releases refuse this dry run. The real request will report any other error.
+	if err == nil && plan.DirectoryIsNew {
+		return nil
+	}
+
+	var flags []string
+	for _, other := range others {
+		flags = append(flags, "--client", shell.Quote(other.Flag()))
+	}
+	return usagef("nothing was changed, because the other clients of %s could no longer use %s: "+
+		"to keep their access, add `%s`; to shut them out, add --yes",
+		spec.ExportOf(export.Path).Path, export.Path, strings.Join(flags, " "))
 }
 
 // checkOmissions refuses the client list of a new export in the named volume if it would drop a

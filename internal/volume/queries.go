@@ -65,6 +65,9 @@ func (v *Volume) CheckDatasets(exports []string, mayShare map[string]bool) error
 // Sharing selects the paths that share a dataset if they are exported; see dataset.Catalog.
 func (v *Volume) Sharing(paths []string) ([]string, error) { return v.catalog.Sharing(paths) }
 
+// Unmarked selects the exports whose files may lack their marks; see dataset.Catalog.
+func (v *Volume) Unmarked(paths []string) ([]string, error) { return v.catalog.Unmarked(paths) }
+
 // Unfilled reports whether a directory could receive a whole export; see dataset.Catalog.
 func (v *Volume) Unfilled(path string) (bool, error) { return v.catalog.Unfilled(path) }
 

@@ -169,7 +169,7 @@ func TestStricterExportRecallsDelegations(t *testing.T) {
 	for name, change := range map[string][]string{
 		"squashing":     {"export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,root_squash"},
 		"TLS":           {"export", "set", clusterVolume, "/data", "--client", lenient + ",xprtsec=tls"},
-		"nested export": {"export", "add", clusterVolume, "/data/private", "--client", "192.0.2.1"},
+		"nested export": {"export", "add", clusterVolume, "/data/private", "--client", "192.0.2.1", "--yes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster, guests := startCluster(t, ForTest(t), 1)

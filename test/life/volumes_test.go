@@ -328,7 +328,7 @@ func exportSubdirectory(t *turn) {
 	}
 
 	inner := outer.path + "/" + name
-	added := t.onVolume(v, "export", "add", v.name, inner, "--client", "192.0.2.1")
+	added := t.onVolume(v, "export", "add", v.name, inner, "--client", "192.0.2.1", "--yes")
 	if added.ok {
 		err := t.asAuditor(v.address, outer.path, clientTimeout, func(s session) error {
 			_, err := s.GetAttr(s.ctx, dir)

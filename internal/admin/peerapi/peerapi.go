@@ -172,6 +172,9 @@ type ExportsSurvey struct {
 	Detached []string `json:"detached,omitzero"`
 	// Sharing lists the paths of MayShare whose files are, or stay, part of an enclosing export.
 	Sharing []string `json:"sharing,omitzero"`
+	// Unmarked lists the added paths that are exported, and in which the old handles of files with
+	// hard links may still work.
+	Unmarked []string `json:"unmarked,omitzero"`
 }
 
 // Paths lists paths in a volume.

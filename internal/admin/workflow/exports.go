@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/shell"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/dataset"
@@ -143,7 +144,9 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		change.Warnings = append(w.exportWarnings(ctx, &volume.Spec, set, sharing), warnings...)
 		if set.Add {
 			change.PartOf = partOf(&volume.Spec, set, sharing)
-			change.DirectoryExists, _ = w.directoryExists(ctx, set.Volume, set.Path) // unknown counts as no
+			if exists, err := w.directoryExists(ctx, set.Volume, set.Path); err == nil {
+				change.DirectoryExists, change.DirectoryIsNew = exists, !exists
+			}
 		}
 		return change, err
 	}
@@ -324,8 +327,57 @@ func (w Volumes) commitExport(
 	case problem != "":
 		change.Warnings = append(change.Warnings,
 			fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
+	case set.Add && isNested(before, set.Path) && !set.Export.IsClaim():
+		return change, w.awaitOldHandles(ctx, set.Volume, []string{set.Path})
 	}
 	return change, nil
+}
+
+// awaitNestedExports calls awaitOldHandles for the exports that a volume has got inside those that
+// it had in before. The caller has been warned already if the change is not in effect.
+func (w Volumes) awaitNestedExports(ctx context.Context, before *cluster.State, live *api.VolumeStatus) error {
+	state, err := w.Cluster.State(ctx)
+	if err != nil {
+		return err
+	}
+	old, now := before.VolumeByID(live.ID), state.VolumeByID(live.ID)
+	if old == nil || now == nil || live.Leader == "" || live.Pending(&now.Spec) != "" {
+		return nil
+	}
+
+	nested := slices.DeleteFunc(pathsOnlyIn(&now.Spec, &old.Spec), func(path string) bool {
+		return !isNested(&old.Spec, path)
+	})
+	if len(nested) == 0 {
+		return nil
+	}
+	return w.awaitOldHandles(ctx, live.Name, nested)
+}
+
+// awaitOldHandles waits until the handles of enclosing exports no longer reach into the new exports
+// at paths, which must be in effect. For files with hard links, the volume must first read all
+// directories there. So the wait has no limit, except while the volume's leader does not respond.
+func (w Volumes) awaitOldHandles(ctx context.Context, name string, paths []string) error {
+	answered := time.Now()
+	for {
+		limited, cancel := pace.WithTimeout(ctx, checkTimeout)
+		survey, err := onLeader(limited, w.Env, peerapi.OpSurveyExports, name, peerapi.ExportsChange{Add: paths})
+		cancel()
+
+		switch {
+		case ignoreNotFound(err) == nil && len(survey.Unmarked) == 0:
+			return nil // A leader of an earlier release lacks the operation, and marks no files.
+		case err == nil:
+			answered = time.Now()
+			paths = survey.Unmarked
+			apiserver.Progress(ctx, "looking for files with hard links in "+api.List(paths))
+		case ctx.Err() != nil || time.Since(answered) > serveTimeout+pace.From(ctx).Slack():
+			return fmt.Errorf("volume %s exports %s, but clients of the enclosing export may still reach files "+
+				"with hard links there. That ends by itself while the volume is served; see `holdfast status`: %w",
+				name, api.List(paths), err)
+		}
+		wait.Pause(ctx, w.Poll)
+	}
 }
 
 // exportWarnings returns the drawbacks of a change to one export of the volume before.

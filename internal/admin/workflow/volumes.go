@@ -583,6 +583,9 @@ func (w Volumes) commit(
 		if err := checkMountable(&live, oldPaths); err != nil {
 			return change, err
 		}
+		if err := w.awaitNestedExports(ctx, before, &live); err != nil {
+			return change, err
+		}
 
 		// Only causes that are not specific to one node are reported here.
 		for _, fault := range live.Faults {

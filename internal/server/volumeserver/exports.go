@@ -20,6 +20,10 @@ func (s *Server) surveyExports(ctx context.Context, change peerapi.ExportsChange
 		if err != nil {
 			return err
 		}
+		survey.Unmarked, err = v.Unmarked(change.Add)
+		if err != nil {
+			return err
+		}
 		survey.Sharing, err = v.Sharing(change.MayShare)
 		return err
 	})

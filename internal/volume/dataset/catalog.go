@@ -229,6 +229,23 @@ func (cat *Catalog) SurveyExports(added, removed []string) (existing, detached [
 	return existing, detached, err
 }
 
+// Unmarked selects the paths of exports that check subtrees, unless schema.JobMark has finished.
+// Until then, the old handles of files with hard links may still work there.
+func (cat *Catalog) Unmarked(paths []string) (unmarked []string, err error) {
+	err = cat.base.Inspect(func(tx *txn.Tx) error {
+		if !tx.Jobs.Has(schema.JobMark, 0 /* dataset */) {
+			return nil
+		}
+		for _, export := range tx.Exports() {
+			if export.SubtreeCheck && slices.Contains(paths, export.Path) {
+				unmarked = append(unmarked, export.Path)
+			}
+		}
+		return nil
+	})
+	return unmarked, err
+}
+
 // HasSnapshot reports whether a dataset at path has the named snapshot.
 func (cat *Catalog) HasSnapshot(path, name string) (found bool, err error) {
 	err = cat.base.Inspect(func(tx *txn.Tx) error {

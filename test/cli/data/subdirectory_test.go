@@ -2,12 +2,19 @@ package data
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"holdfast/internal/cli"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 	"holdfast/test/clitest"
 	"holdfast/test/nodetest"
 )
@@ -92,7 +99,7 @@ func exportSubdirectory(t *testing.T, version string) {
 	oldIndex, err := walk(site, home, "web/index")
 	site.Must(err)
 
-	out := run(cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.9.9.9")
+	out := run(cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.9.9.9", "--yes")
 	clitest.Mentions(t, out, "stay in the snapshots, backups and quota of /home",
 		"holdfast export set main /home/web --add-client "+everyone)
 	if strings.Contains(out, "backup job") {
@@ -152,6 +159,101 @@ func exportSubdirectory(t *testing.T, version string) {
 		"/home/web", "--client")
 	clitest.Mentions(t, run(cli.ExitOK, "backup", "restore", "main", "--path", "/home/web", "--to", "/home/copy"),
 		"settings of /home/web do not apply in /home")
+}
+
+func TestScriptMustConfirmShutOut(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site, _ := newHomeSite(t)
+		run := site.On("a")
+		web := site.Mount("3", "/home/web")
+
+		out := run(cli.ExitUsage, "export", "add", "main", "/home/web", "--client", "10.9.9.9")
+		clitest.Mentions(t, out, "nothing was changed", "--client "+everyone, "--yes")
+		site.MustRead(web, "index", []byte("first"))
+
+		// No client loses anything by these.
+		run(cli.ExitOK, "export", "add", "main", "/home/new", "--client", "10.9.9.9")
+		run(cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.9.9.9", "--client", everyone)
+	})
+}
+
+// link gives a file another name with NFSv3.
+func link(site *clitest.Fleet, file, dir nfsclient.Handle, name string) {
+	const procLink = 15
+	conn, err := rpc.Dial(site.Context(), site.Addr, rpc.ConnConfig{})
+	site.Must(err)
+	var reader sync.WaitGroup
+	reader.Go(func() { _ = conn.Run() }) // Call reports any error
+	defer reader.Wait()
+	defer conn.Close()
+
+	var args xdr.Encoder
+	args.Opaque([]byte(file))
+	args.Opaque([]byte(dir))
+	args.Opaque([]byte(name))
+	root := &rpc.Auth{Flavor: rpc.AuthSys}
+	reply, err := conn.Call(site.Context(), rpc.ProgNFS, 3 /* version */, procLink, root, args.Bytes())
+	site.Must(err)
+	if status := nfsstatus.Status(xdr.NewDecoder(reply).Uint32()); status != nfsstatus.OK {
+		site.T.Fatalf("LINK %s: got %v, want OK", name, status)
+	}
+}
+
+// TestSubdirectoryClosesHardLinks exports a directory that takes the volume many steps to read.
+func TestSubdirectoryClosesHardLinks(t *testing.T) {
+	const depth = 1000
+
+	commands := map[string]func(site *clitest.Fleet){
+		"export add": func(site *clitest.Fleet) {
+			site.On("a")(cli.ExitOK, "export", "add", "main", "/home/web", "--client", "10.9.9.9", "--yes")
+		},
+		"config apply": func(site *clitest.Fleet) {
+			var spec config.Spec
+			site.Decode("a", &spec, "config", "show")
+			inner := config.NewExport("/home/web")
+			inner.Clients = []config.Client{{Match: "10.9.9.9"}}
+			spec.Volumes[0].Exports = append(spec.Volumes[0].Exports, inner)
+
+			file := filepath.Join(site.T.TempDir(), "cluster.yaml")
+			site.Must(os.WriteFile(file, spec.YAML(), 0o600))
+			site.On("a")(cli.ExitOK, "config", "apply", "-f", file, "--yes")
+		},
+	}
+	for name, export := range commands {
+		t.Run(name, func(t *testing.T) {
+			nodetest.Run(t, func(t *testing.T) {
+				site := clitest.NewFleet(t, "abc").InitAndJoin()
+				ctx := site.Context()
+				site.On("a")(cli.ExitOK, "volume", "create", "main", "--address", "10.0.0.100/24",
+					"--export", "/home", "--client", everyone)
+				site.AwaitAlerts()
+
+				home := site.Mount("3", "/home")
+				dir := home.Root()
+				for range depth {
+					var err error
+					dir, err = home.Mkdir(ctx, dir, "web", 0o777)
+					site.Must(err)
+				}
+
+				// The file's last link was made outside, so only its mark can tell where it lies.
+				site.MustWrite(home, "file", []byte("secret"))
+				file, err := walk(site, home, "file")
+				site.Must(err)
+				link(site, file, dir, "file")
+				link(site, file, home.Root(), "link")
+				site.Must(home.Remove(ctx, home.Root(), "file"), home.Remove(ctx, home.Root(), "link"))
+
+				// Each step takes a round trip between the nodes.
+				for _, node := range site.Machines {
+					node.Machine.SetDelay(20 * time.Millisecond)
+				}
+				export(site)
+				_, err = home.GetAttr(ctx, file)
+				wantStatus(t, "the old handle of a file that had hard links", err, nfsstatus.ErrStale)
+			})
+		})
+	}
 }
 
 func TestSubdirectoryLeavesOuterExport(t *testing.T) {
