@@ -16,9 +16,9 @@ import (
 const restrictionTime = 30 * time.Second
 
 // restrictions remembers which exports may have just become stricter. The holder of a delegation
-// opens and reads its file without a request, so a new rule reaches it only through a recall. Before
-// clusterversion.DelegationTerms, a delegation does not record the rule by which it was granted, so
-// all those of such an export are recalled. The zero value is ready for use.
+// opens and reads its file without a request, so a new rule reaches it only through a recall.
+// Before clusterversion.DelegationTerms, a delegation does not record the rule by which it was
+// granted, so all those of such an export are recalled. The zero value is ready for use.
 type restrictions struct {
 	// ends maps an export's ID to the end of its restrictionTime.
 	ends atomic.Pointer[map[uint32]time.Time]
