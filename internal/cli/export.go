@@ -223,9 +223,13 @@ func (o *options) refuseShutOut(
 	for _, other := range others {
 		flags = append(flags, "--client", shell.Quote(other.Flag()))
 	}
-	return usagef("nothing was changed, because the other clients of %s could no longer use %s: "+
+	doubt := " if it exists, which the cluster could not tell"
+	if plan.DirectoryExists {
+		doubt = ""
+	}
+	return usagef("nothing was changed, because the other clients of %s could no longer use %s%s: "+
 		"to keep their access, add `%s`; to shut them out, add --yes",
-		spec.ExportOf(export.Path).Path, export.Path, strings.Join(flags, " "))
+		spec.ExportOf(export.Path).Path, export.Path, doubt, strings.Join(flags, " "))
 }
 
 // checkOmissions refuses the client list of a new export in the named volume if it would drop a
@@ -249,6 +253,10 @@ func (o *options) checkOmissions(cmd *cobra.Command, name string, clients []conf
 	}
 	if len(remedies) == 0 {
 		return nil
+	}
+
+	if len(origin.Clients) > 1 {
+		remedies = append(remedies, "if a restriction is meant for only some clients, give those an entry of their own")
 	}
 	return usagef("nothing was changed: the new export would not have the restrictions of %s. In --client, %s",
 		origin.Path, strings.Join(remedies, "; "))

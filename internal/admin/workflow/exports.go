@@ -152,10 +152,16 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 	}
 
 	change, err := w.commitExport(ctx, &volume.Spec, set)
-	if err == nil {
-		change.Warnings = append(change.Warnings, warnings...)
+	if err != nil {
+		return change, err
 	}
-	return change, err
+	change.Warnings = append(change.Warnings, warnings...)
+
+	inEffect := !slices.Contains(change.Warnings, notYetInEffect(set.Volume))
+	if inEffect && set.Add && isNested(&volume.Spec, set.Path) && !set.Export.IsClaim() {
+		return change, w.awaitOldHandles(ctx, set.Volume, []string{set.Path})
+	}
+	return change, nil
 }
 
 // shutOutWarnings names the clients that a new export in another one takes an existing directory
@@ -327,8 +333,6 @@ func (w Volumes) commitExport(
 	case problem != "":
 		change.Warnings = append(change.Warnings,
 			fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
-	case set.Add && isNested(before, set.Path) && !set.Export.IsClaim():
-		return change, w.awaitOldHandles(ctx, set.Volume, []string{set.Path})
 	}
 	return change, nil
 }
@@ -370,7 +374,8 @@ func (w Volumes) awaitOldHandles(ctx context.Context, name string, paths []strin
 		case err == nil:
 			answered = time.Now()
 			paths = survey.Unmarked
-			apiserver.Progress(ctx, "looking for files with hard links in "+api.List(paths))
+			apiserver.Progress(ctx, "the export is in effect; looking for files with hard links in "+api.List(paths)+
+				", which goes on if you interrupt this")
 		case ctx.Err() != nil || time.Since(answered) > serveTimeout+pace.From(ctx).Slack():
 			return fmt.Errorf("volume %s exports %s, but clients of the enclosing export may still reach files "+
 				"with hard links there. That ends by itself while the volume is served; see `holdfast status`: %w",

@@ -167,6 +167,26 @@ func TestSecureExportRecallsFromUnprivilegedPorts(t *testing.T) {
 	}
 }
 
+// TestNoDelegationAtAnotherAddress continues a session from a second address, whose rule the leader
+// would not watch.
+func TestNoDelegationAtAnotherAddress(t *testing.T) {
+	h := newHarness(t)
+	h.newSessionOf("b").create("f")
+	h.pass(time.Second)
+	holder := h.newCallableSession("a")
+	first := h.conn.addr
+
+	h.conn.addr = netip.MustParseAddrPort("192.0.2.77:700")
+	if holder.ask("f", wantReadDelegation).delegated {
+		t.Error("got a delegation at another address, want none")
+	}
+
+	h.conn.addr = netip.AddrPortFrom(first.Addr(), first.Port()+1)
+	if !holder.ask("f", wantReadDelegation).delegated {
+		t.Error("got no delegation at another port, want one")
+	}
+}
+
 // TestNestedExportRecalls exports an existing directory. The handles of the outer export keep their
 // seals, so only the terms of a delegation show that its file may have become another export's.
 func TestNestedExportRecalls(t *testing.T) {

@@ -44,6 +44,14 @@ func (c *Client) HoldsFiles() bool {
 	return c.knownDelegations() > 0
 }
 
+// AddrOf returns the address that is recorded for a client, or "" if there is no such client.
+func (t *Table) AddrOf(id ClientID) string {
+	if client := t.index.clients[id]; client != nil {
+		return client.addr
+	}
+	return ""
+}
+
 // IsLinux reports whether a client identifies itself as the Linux kernel client.
 func (t *Table) IsLinux(id ClientID) bool {
 	client := t.index.clients[id]

@@ -69,10 +69,8 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 		// Unless the file is settled, a writer may have an open that the table does not know.
 		allowed = c.notes.Delegate && c.program.table.Opens.Settled(c.tx, g.inode.Ino)
 	}
-	// While the subtree check may be wrong about a file, a nested export can still take it away,
-	// and the terms would not show that.
 	export := g.fh.handle.Export
-	if !allowed || c.tx.MarksSubtree(export) {
+	if !allowed || !c.canWatchTerms(export) {
 		return locks.StateID{}, false
 	}
 

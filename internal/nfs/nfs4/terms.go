@@ -40,6 +40,24 @@ func (c *compound) terms(export uint32) locks.Terms {
 	return terms
 }
 
+// canWatchTerms reports whether the leader would notice if the request lost its access to a file of
+// an export.
+func (c *compound) canWatchTerms(export uint32) bool {
+	if c.tx.Version() < clusterversion.DelegationTerms {
+		return true
+	}
+
+	// The leader looks up the rule for the client's recorded address. A client that has reconnected
+	// from another may have another rule there.
+	recorded, err := netip.ParseAddrPort(c.program.table.AddrOf(c.client))
+	if err == nil && exportfs.Canonical(recorded.Addr()) != exportfs.Canonical(c.req.Client.Addr()) {
+		return false
+	}
+
+	// While the subtree check may be wrong about a file, a nested export can still take it away.
+	return !c.tx.MarksSubtree(export)
+}
+
 // termsOf returns the digest of a client's rule, without its right to write, and of the boundaries
 // of the rule's export. The result is replicated, so it is part of the format.
 func termsOf(rule exportfs.Rule, handles *schema.Handles) locks.Terms {
