@@ -11,6 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/backup/repository"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -54,7 +55,16 @@ func (h *Host) offerKey(
 // take days.
 func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(string)) (api.None, error) {
 	owner := ownerOf(js.ID, js.Cluster, js.Spec().Name, step.Job)
-	checkOwner := func(repo *repository.Repository) error { return repo.CheckOwner(owner) }
+	version := js.Volume.Version()
+	check := func(repo *repository.Repository) error {
+		if err := repo.CheckOwner(owner); err != nil {
+			return err
+		}
+		if version >= clusterversion.SeveralKeyOffers {
+			return nil
+		}
+		return js.checkNoOtherOffer(repo, &step)
+	}
 
 	js.keyMu.Lock()
 	defer js.keyMu.Unlock()
@@ -64,7 +74,7 @@ func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(str
 	}
 
 	err := runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
-		_, err := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, js.Volume.Version(), checkOwner)
+		_, err := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, version, check)
 		return err
 	})
 	if errors.Is(err, repository.ErrNone) {
@@ -74,6 +84,21 @@ func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(str
 		err = fmt.Errorf("on the volume's leader, %w", err)
 	}
 	return api.None{}, err
+}
+
+// checkNoOtherOffer protects the offer in a repository that has room for only one. Nothing tells an
+// abandoned change from one that is about to give its key to the job.
+func (js *Jobs) checkNoOtherOffer(repo *repository.Repository, step *peerapi.BackupKey) error {
+	newKey, err := js.Host.secret(step.NewKeyFile, config.BackupKey)
+	if err != nil {
+		return err
+	}
+	unfinished, err := repo.OffersOtherThan(newKey)
+	if err != nil || !unfinished {
+		return err
+	}
+	return conflict("a change of backup job %s to another key is unfinished: repeat that command with its key "+
+		"first, or run `holdfast node finalize-upgrade`, after which any key is accepted", step.Job)
 }
 
 // confirmKey implements peerapi.OpConfirmBackupKey. The job does the same when it starts with the
@@ -98,9 +123,9 @@ func (js *Jobs) confirmKey(ctx context.Context, step peerapi.BackupKey, _ func(s
 			return err
 		}
 
-		// A concurrent change has replaced the offer before the job got its key, as it does below
-		// clusterversion.SeveralKeyOffers. That change will fail, because the job's settings are no
-		// longer those that it has read.
+		// A concurrent change has replaced the offer before the job got its key, as a leader of
+		// release 1.1 allows. That change will fail, because the job's settings are no longer those
+		// that it has read.
 		checkOwner := func(repo *repository.Repository) error { return repo.CheckOwner(job.owner()) }
 		_, offerErr := js.Host.offerKey(ctx, &step.Repository, step.NewKeyFile, js.Volume.Version(), checkOwner)
 		if offerErr != nil {

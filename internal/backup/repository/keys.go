@@ -178,6 +178,17 @@ func (f format) unlock(location bucket.Bucket, key []byte) (format, []dataKey, e
 // KeyChanges returns how many keys the repository had before the one with which it was opened.
 func (r *Repository) KeyChanges() int { return max(len(r.keys)-1, 0) }
 
+// OffersOtherThan reports whether a change to another key than the given one was unfinished when
+// the repository was opened.
+func (r *Repository) OffersOtherThan(key []byte) (bool, error) {
+	_, check, err := deriveKey(key, r.format.salt())
+	if err != nil {
+		return false, err
+	}
+	isOther := func(offer keyOffer) bool { return !bytes.Equal(offer.KeyCheck, check) }
+	return slices.ContainsFunc(r.format.offers(), isOther), nil
+}
+
 // OfferKey lets another key open the repository too. It does not disturb a writer. Release 1.0
 // cannot read the repository afterward.
 //

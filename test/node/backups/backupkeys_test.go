@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/test/nodetest"
@@ -21,14 +22,19 @@ import (
 // newKeySite starts a cluster with the key files old and new, and a job that has used the first.
 func newKeySite(t *testing.T) (*nodetest.Cluster, config.Repository) {
 	c := nodetest.NewSite(t, []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}, nil)
+	return c, addKeyedJob(c)
+}
+
+// addKeyedJob gives a cluster the key files and the job of newKeySite.
+func addKeyedJob(c *nodetest.Cluster) config.Repository {
 	c.PutSecret("old", strings.Repeat("o", 32))
 	c.PutSecret("new", strings.Repeat("n", 32))
-	c.MustWrite(c.Mount("3", "/data"), "large", seed.Bytes(t, 256<<10))
+	c.MustWrite(c.Mount("3", "/data"), "large", seed.Bytes(c.T, 256<<10))
 
-	where := config.Repository{Location: t.TempDir(), KeyFile: "old"}
+	where := config.Repository{Location: c.T.TempDir(), KeyFile: "old"}
 	c.SetOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
 	c.RunBackup(c.Leader())
-	return c, where
+	return where
 }
 
 // expectNewKey checks that only the new key opens a repository, and that it opens everything.
@@ -150,6 +156,41 @@ func TestOverlappingKeyChangeIsInterrupted(t *testing.T) {
 			nodetest.WantRefusal(t, "the other change's key", err, "its key has been changed")
 		})
 	}
+}
+
+// Until the upgrade is final, a repository has room for one offer. It must stay with the change
+// that may be about to give its key to the job.
+func TestOverlappingKeyChangeBeforeFinalUpgrade(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewWithVolume(t, nodetest.Options{Version: clusterversion.SeveralKeyOffers - 1})
+		where := addKeyedJob(c)
+		admin := c.Leader().API()
+		c.PutSecret("rival", strings.Repeat("r", 32))
+		offer := func(file string) error {
+			step := peerapi.BackupKey{Job: "job", Repository: where, NewKeyFile: file}
+			_, err := peerapi.OpOfferBackupKey.CallNamed(c.Context(), admin.Conn, "v", step)
+			return err
+		}
+
+		c.Must(offer("new"))
+		c.Must(offer("new")) // the command can be repeated
+		rivalErr := offer("rival")
+
+		// Force stands for a check that has passed before the second offer.
+		spec := c.Spec()
+		spec.Backups = []config.Backup{{Name: "job", Repository: where}}
+		spec.Backups[0].Repository.KeyFile = "new"
+		_, err := admin.UpdateVolume(c.Context(), "v", api.VolumeRequest{Spec: spec, Force: true})
+		c.Must(err)
+
+		c.RunBackup(c.Leader())
+		expectNewKey(c, where)
+		nodetest.WantRefusal(t, "the second change", rivalErr, "is unfinished")
+
+		_, err = admin.ChangeBackupKey(c.Context(), "v", api.BackupKeyRequest{NewKeyFile: "rival"})
+		c.Must(err)
+		c.RunBackup(c.Leader())
+	})
 }
 
 // TestBackupKeyChangeSurvivesLeader kills the leader when the repository has been offered the key,
