@@ -172,11 +172,18 @@ func (p *packer) add(ctx context.Context, plain []byte) error {
 
 // send waits for the previous upload, and starts that of the current pack unless it is empty.
 func (p *packer) send(ctx context.Context) error {
-	if err := p.wait(); err != nil {
+	if len(p.object) == 0 {
+		return p.wait()
+	}
+
+	// A writer that is cut off learns of a new key only from the repository. The pack is complete,
+	// so if the key still fits, all its data is from before any change. The check comes before the
+	// wait, so that it overlaps with the previous upload.
+	if err := p.session.repo.checkKeyFits(ctx); err != nil {
 		return err
 	}
-	if len(p.object) == 0 {
-		return nil
+	if err := p.wait(); err != nil {
+		return err
 	}
 
 	name := p.id.in(packsDir)

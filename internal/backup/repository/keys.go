@@ -229,7 +229,8 @@ func (r *Repository) OfferKey(ctx context.Context, key []byte, clusterVersion ui
 }
 
 // ConfirmKey makes the key with which the repository was opened its current one. The previous key
-// then starts no session, but a session that it has started lasts until the next Claim.
+// then starts no session and completes no pack, but a session that it has started can write
+// catalogs until the next Claim.
 func (r *Repository) ConfirmKey(ctx context.Context) error {
 	updated, outdated, err := r.rereadFormat(ctx)
 	if err != nil {

@@ -9,9 +9,11 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/snapdiff"
 )
 
 var (
@@ -185,6 +187,31 @@ func TestKeyChangeStopsOldUsers(t *testing.T) {
 	source.addBackup(t, target, secondKey)
 	_, err = stale.repo.Backups(ctx)
 	wantWrongKey(t, "Backups", err)
+}
+
+// TestKeyChangeDuringBackup changes the key while a writer that is cut off is between two
+// checkpoints. What it reads afterward must not be stored under the old key.
+func TestKeyChangeDuringBackup(t *testing.T) {
+	source := newHistory(3)
+	source.churn(300)
+	id := source.snapshot()
+	target := newMemory()
+	stale := claimSmall(t, target, testKey)
+	stale.repo.limits.memoryBytes = defaultLimits.memoryBytes
+	stale.repo.limits.checkpoint = time.Hour
+
+	export := source.export(id)
+	send := export.Send
+	export.Send = func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
+		changeKey(t, target, testKey, secondKey)
+		return send(base, cursor, yield)
+	}
+	_, err := stale.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{export})
+
+	if packs := ok(target.List(t.Context(), packsDir))(t); len(packs) > 0 {
+		t.Errorf("got %d packs with the old key, want none", len(packs))
+	}
+	wantWrongKey(t, "Save", err)
 }
 
 // TestFormatRolledBack puts the format from before a change back, as an attacker could.
