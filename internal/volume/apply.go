@@ -454,6 +454,9 @@ func (tx *Tx) applyCommand(command *dataset.Command) (refusal *cause.Error) {
 	case command.SetRestores != nil:
 		tx.meta.Batch.Set(schema.KeyRestores, command.SetRestores)
 		return nil
+	case command.SetBackups != nil:
+		tx.meta.Batch.Set(schema.KeyBackups, command.SetBackups)
+		return nil
 	case command.SetPredecessor != nil:
 		return tx.setPredecessor(command.SetPredecessor)
 	case command.SetStage != "":

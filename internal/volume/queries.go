@@ -78,9 +78,15 @@ func (v *Volume) GivesWay(path string) (bool, error) { return v.catalog.GivesWay
 func (v *Volume) CheckVacant(path string) error { return v.catalog.CheckVacant(path) }
 
 // RestoreRecords returns the last dataset.Command.SetRestores, or nil.
-func (v *Volume) RestoreRecords() (records []byte, err error) {
+func (v *Volume) RestoreRecords() ([]byte, error) { return v.carriedRecords(schema.KeyRestores) }
+
+// BackupRecords returns the last dataset.Command.SetBackups, or nil.
+func (v *Volume) BackupRecords() ([]byte, error) { return v.carriedRecords(schema.KeyBackups) }
+
+// carriedRecords returns what a leader has stored under a key for its successors, or nil.
+func (v *Volume) carriedRecords(key []byte) (records []byte, err error) {
 	err = v.base.Inspect(func(*txn.Tx) (err error) {
-		records, err = schema.Get(v.base.Store, schema.KeyRestores)
+		records, err = schema.Get(v.base.Store, key)
 		return err
 	})
 	return records, err

@@ -136,7 +136,11 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repo
 	if err != nil {
 		return repository.Backup{}, err
 	}
-	repo, place, err := b.openRepository(ctx, own, full)
+	history, err := b.history(own)
+	if err != nil {
+		return repository.Backup{}, err
+	}
+	repo, place, err := b.openRepository(ctx, history, full)
 	if err != nil {
 		return repository.Backup{}, err
 	}
@@ -145,7 +149,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repo
 		return repository.Backup{}, err
 	}
 
-	if lost := b.checkHistory(own, session); lost != nil {
+	if lost := b.checkHistory(history, session); lost != nil {
 		if !full {
 			return repository.Backup{}, lost
 		}
@@ -157,6 +161,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (_ repo
 	}
 	newest := b.noteNewest(session)
 	b.withLock(func() { b.unfinished = hasPending(session) })
+	b.remember(ctx, newest)
 
 	// The last attempt may have failed because the repository is full.
 	willSave := requested || hasPending(session) || b.isDue(newest.Time)
@@ -199,10 +204,10 @@ func hasPending(session *repository.Session) bool {
 }
 
 // openRepository opens or creates the job's repository. If the job has made backups before, only a
-// full backup creates one: an empty location may be a bare mount point, which must stay empty. own
-// has the job's snapshots by export, which show whether there were backups.
+// full backup creates one: an empty location may be a bare mount point, which must stay empty.
+// history shows whether there were backups.
 func (b *backupJob) openRepository(
-	ctx context.Context, own map[string][]dataset.Snapshot, full bool,
+	ctx context.Context, history []backupRecord, full bool,
 ) (*repository.Repository, bucket.Bucket, error) {
 	place, key, err := b.Host.locate(&b.spec.Repository, b.Admit)
 	if err != nil {
@@ -211,7 +216,7 @@ func (b *backupJob) openRepository(
 	b.setProgress("opening " + place.String())
 
 	// An empty session stands for a repository without backups.
-	lostIfEmpty := b.checkHistory(own, new(repository.Session))
+	lostIfEmpty := b.checkHistory(history, new(repository.Session))
 	if lostIfEmpty != nil && !full {
 		if _, err := repository.Open(ctx, place, key); errors.Is(err, repository.ErrNone) {
 			return nil, nil, lostIfEmpty
@@ -687,6 +692,7 @@ func (b *backupJob) save(
 	}
 
 	b.withLock(func() { b.unfinished = false })
+	b.remember(ctx, made)
 	b.log.Info("backup complete", "name", next.Name, "changes", sent.counts(),
 		"added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
 	return b.noteNewest(session), nil

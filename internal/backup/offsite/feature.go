@@ -243,6 +243,11 @@ func (o openVolume) RestoreRecords() ([]byte, error) {
 	return whileOpen(o, o.replica.Volume.RestoreRecords)
 }
 
+// BackupRecords implements Volume.
+func (o openVolume) BackupRecords() ([]byte, error) {
+	return whileOpen(o, o.replica.Volume.BackupRecords)
+}
+
 // Browse implements Volume.
 func (o openVolume) Browse(ctx context.Context, path string, read func(*browse.View) error) error {
 	return o.replica.Use(ctx, func(ctx context.Context) error {

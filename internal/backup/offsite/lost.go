@@ -3,13 +3,19 @@ package offsite
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"holdfast/internal/backup/repository"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 )
 
 // lostError means that a repository was emptied, or replaced with an older copy. Its job stops
@@ -41,19 +47,92 @@ func newestTime(all []repository.Backup) time.Time {
 	return all[len(all)-1].Time
 }
 
-// checkHistory returns a lostError if the repository has lost backups. That is so if its newest
-// backup is older than one that this leader has seen there, or older than a snapshot that was taken
-// for this location but is unknown to the repository. own has the job's snapshots by export.
-func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, session *repository.Session) error {
-	expected := b.state(noAgeLimit).Newest
-	suffix := b.idSuffix()
+// backupRecord is evidence that a job has begun or made a backup. The volume keeps one for each
+// job's newest backup, because the job's snapshots can be deleted.
+type backupRecord struct {
+	ID   string `json:"id"`
+	Time int64  `json:"time"` // in Unix nanoseconds
+}
+
+// backupRecords is the content of dataset.Command.SetBackups. Its keys are the names of jobs.
+type backupRecords map[string]backupRecord
+
+// loadRecords returns the records that the volume keeps.
+func (js *Jobs) loadRecords() (backupRecords, error) {
+	records := backupRecords{}
+	encoded, err := js.Volume.BackupRecords()
+	if err != nil || len(encoded) == 0 {
+		return records, err
+	}
+	err = json.Unmarshal(encoded, &records)
+	return records, err
+}
+
+// editRecords stores the changes that edit makes to the volume's records, if the cluster version
+// allows that.
+func (js *Jobs) editRecords(ctx context.Context, edit func(backupRecords)) error {
+	if js.Volume.Version() < clusterversion.RememberedBackups {
+		return nil
+	}
+	js.recordsMu.Lock()
+	defer js.recordsMu.Unlock()
+
+	stored, err := js.loadRecords()
+	if err != nil {
+		return err
+	}
+	edited := maps.Clone(stored)
+	edit(edited)
+	if maps.Equal(edited, stored) {
+		return nil
+	}
+
+	command := dataset.Command{SetBackups: schema.MustMarshal(edited)}
+	return js.exec(ctx, volume.EntryDataset, command.Encode())
+}
+
+// remember records the job's newest backup in the volume. newest is the zero value if there is
+// none. A failure does not stop the job, whose next run tries again.
+func (b *backupJob) remember(ctx context.Context, newest repository.Backup) {
+	err := b.editRecords(ctx, func(records backupRecords) {
+		if newest.ID == "" {
+			delete(records, b.spec.Name)
+		} else {
+			records[b.spec.Name] = backupRecord{ID: newest.ID, Time: newest.Time.UnixNano()}
+		}
+	})
+	b.warn("failed to record the newest backup in the volume", err)
+}
+
+// history returns the volume's evidence of the backups in the job's current location. own has the
+// job's snapshots by export.
+func (b *backupJob) history(own map[string][]dataset.Snapshot) ([]backupRecord, error) {
+	records, err := b.loadRecords()
+	if err != nil {
+		return nil, err
+	}
+
+	history := []backupRecord{records[b.spec.Name]}
 	for _, all := range own {
 		for i := range all {
-			snapshot := &all[i]
-			forgotten := !session.Knows(snapshot.ID) && strings.HasSuffix(snapshot.ID, suffix)
-			if forgotten && timeOf(snapshot).After(expected) {
-				expected = timeOf(snapshot)
-			}
+			history = append(history, backupRecord{ID: all[i].ID, Time: all[i].Time})
+		}
+	}
+
+	suffix := b.idSuffix()
+	isElsewhere := func(record backupRecord) bool { return !strings.HasSuffix(record.ID, suffix) }
+	return slices.DeleteFunc(history, isElsewhere), nil
+}
+
+// checkHistory returns a lostError if the repository has lost backups. That is so if its newest
+// backup is older than one that this leader has seen there, or older than one in history that is
+// unknown to the repository.
+func (b *backupJob) checkHistory(history []backupRecord, session *repository.Session) error {
+	expected := b.state(noAgeLimit).Newest
+	for _, record := range history {
+		made := time.Unix(0, record.Time).UTC()
+		if !session.Knows(record.ID) && made.After(expected) {
+			expected = made
 		}
 	}
 

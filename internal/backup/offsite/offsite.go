@@ -6,7 +6,8 @@
 // to continue from the volume's snapshots, each of which names the job that owns it, and from the
 // other side: a repository's catalog, or the cursor of the mirror's transfer. A job deletes a
 // snapshot only after the other side has confirmed a newer one, except that a backup job gives up
-// its snapshots when clients need the space (yieldSpace).
+// its snapshots when clients need the space (yieldSpace). The volume therefore also records each
+// job's newest backup, which serves only to notice that a repository has lost it (backupRecord).
 //
 // Which side of a mirror is writable is part of the volume's state, not of the configuration. The
 // writable side sends, and only a read-only side accepts changes, so a source that returns after
@@ -61,6 +62,7 @@ type Volume interface {
 	Unfilled(path string) (bool, error)
 	GivesWay(path string) (bool, error)
 	RestoreRecords() ([]byte, error)
+	BackupRecords() ([]byte, error)
 	Browse(ctx context.Context, path string, read func(*browse.View) error) error
 	Identity() (volume.Identity, error)
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
@@ -150,6 +152,8 @@ type Jobs struct {
 	restoreWork sync.WaitGroup
 	// keyMu is held while a key is offered to a repository, or confirmed, at a caller's request.
 	keyMu wait.Mutex
+	// recordsMu is held while the backupRecords are changed.
+	recordsMu wait.Mutex
 	// yields counts the times that the backup jobs' snapshots were given up for their space.
 	yields atomic.Uint64
 	// clockCorrection is the time.Duration that Jobs.now adds to this node's clock.
@@ -335,7 +339,14 @@ func (js *Jobs) dropOrphans(unmirrored []string, newLeader bool) error {
 			return err
 		}
 	}
-	return doubt
+
+	// A job that is added again under its old name starts without a history.
+	err = js.editRecords(js.ctx, func(records backupRecords) {
+		maps.DeleteFunc(records, func(name string, _ backupRecord) bool {
+			return confirmed(func() bool { return js.Spec().Backup(name) == nil })
+		})
+	})
+	return errors.Join(err, doubt)
 }
 
 // mayCover reports whether a backup job may need its snapshots of a dataset. spec is nil if the job

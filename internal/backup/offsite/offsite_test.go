@@ -1147,6 +1147,56 @@ func TestLostBackups(t *testing.T) {
 	})
 }
 
+// TestLostBackupsWithoutSnapshot empties the repository of a job that has given up its snapshot.
+// The next leader has never seen the backups.
+func TestLostBackupsWithoutSnapshot(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		before   func(vol *testVolume) // runs before the next leader does
+		wantLost bool
+	}{
+		{"the same job", func(*testVolume) {}, true},
+		{"a new location", func(vol *testVolume) { vol.addJob() }, false},
+		{"a job that was removed and added again", func(vol *testVolume) {
+			backups := vol.spec.Backups
+			vol.spec.Backups = nil
+			_, stop := vol.lead()
+			stop()
+			vol.spec.Backups = backups
+		}, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				vol := newTestVolume(t, "/a")
+				dir := vol.addJob().Repository.Location
+				jobs, stop := vol.lead()
+				time.Sleep(time.Minute)
+				check(t, jobs.yieldSnapshots(spaceSituation{writesWait: true}))
+				stop()
+				check(t, os.RemoveAll(dir))
+				check(t, os.Mkdir(dir, 0o700))
+
+				tt.before(vol)
+				jobs, stop = vol.lead()
+				time.Sleep(time.Minute)
+				state := backupState(jobs)
+				if lost := strings.Contains(state.Error, "has lost backups"); lost != tt.wantLost {
+					t.Fatalf("got %+v, want an error about lost backups: %t", state, tt.wantLost)
+				}
+
+				// A full backup accepts the loss, also for later leaders.
+				_, err := jobs.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+				check(t, err)
+				stop()
+				jobs, _ = vol.lead()
+				if state := backupState(jobs); state.Error != "" {
+					t.Errorf("after a full backup: got %+v, want no error", state)
+				}
+			})
+		})
+	}
+}
+
 func TestDemotionOfLockedSchedule(t *testing.T) {
 	for _, tt := range []struct {
 		name, lockedUntil string

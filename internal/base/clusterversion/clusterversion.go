@@ -183,6 +183,9 @@ const SharedDatasets = release12
 // zone.
 const OrderedBackups = release12
 
+// RememberedBackups keeps in the volume which backup each job has made last.
+const RememberedBackups = release12
+
 // RestoresInPlace lets a restore merge files into existing directories, and keeps the records of
 // recent restores in the volume.
 const RestoresInPlace = release12

@@ -34,6 +34,9 @@ type Command struct {
 	// SetRestores replaces the records of recent restores, which the volume only carries from one
 	// leader to the next. It needs clusterversion.RestoresInPlace.
 	SetRestores json.RawMessage `json:"setRestores,omitzero"`
+	// SetBackups is like SetRestores for the records of the backup jobs' newest backups. It needs
+	// clusterversion.RememberedBackups.
+	SetBackups json.RawMessage `json:"setBackups,omitzero"`
 }
 
 // SetPredecessor records the server whose files are being copied into a new volume.

@@ -44,6 +44,7 @@ var (
 	KeySecret   = []byte("msecret")   // Secret
 	KeySettings = []byte("msettings") // volume.Settings.Payload
 	KeyRestores = []byte("mrestores") // dataset.Command.SetRestores
+	KeyBackups  = []byte("mbackups")  // dataset.Command.SetBackups
 	// KeyHistory has two u64 for each new epoch; see EpochStart.
 	KeyHistory     = []byte("mhistory")
 	KeyWork        = []byte("mwork")        // two JobKeys from which the next EntryWork continues
