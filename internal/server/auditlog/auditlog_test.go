@@ -43,10 +43,11 @@ func newReplica(t testing.TB) *replica {
 // crash.
 func (r *replica) restart(dir string) {
 	w := &Writer{
-		Dir:        dir,
-		Volume:     r,
-		Spec:       func() *config.VolumeSpec { return &r.spec },
-		IsDiskFull: func() bool { return r.full },
+		Dir:         dir,
+		Volume:      r,
+		Spec:        func() *config.VolumeSpec { return &r.spec },
+		IsDiskFull:  func() bool { return r.full },
+		ConfirmSpec: func(context.Context) error { return nil },
 	}
 	r.w = w
 	r.t.Cleanup(func() { w.Close() })

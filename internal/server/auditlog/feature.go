@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/server/feature"
@@ -64,6 +65,12 @@ func (Plugin) Open(ctx context.Context, replica *feature.Replica) feature.Featur
 			Volume:     replica.Volume,
 			Spec:       replica.Spec,
 			IsDiskFull: replica.Space.BelowReserve,
+			ConfirmSpec: func(ctx context.Context) error {
+				if replica.Volume.Version() >= clusterversion.CarriedSettings {
+					return nil // the log that brings the records also brings the settings
+				}
+				return replica.ConfirmSpec(ctx)
+			},
 		},
 		due:       make(chan struct{}, 1),
 		leaderDue: make(chan struct{}, 1),

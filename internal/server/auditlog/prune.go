@@ -14,6 +14,9 @@ const (
 	fullDiskFiles = 3
 	// prunePauseFactor is the pause after a failed pruning, as a multiple of its duration.
 	prunePauseFactor = 10
+	// confirmPause is the pause after a failure to confirm the settings. Each attempt can hold up
+	// the Writer for seconds.
+	confirmPause = time.Minute
 	// lossReportPeriod is how long status reports that young records were lost.
 	lossReportPeriod = 24 * time.Hour
 )
@@ -56,14 +59,19 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		return err
 	}
 
+	// The limit may have been raised without this node's knowledge. Until that is ruled out, only
+	// the disk limits the log.
+	total := totalBytes(files)
+	seemsFull := total+w.fileBytes() > int64(w.Spec().AuditSize)
+	obeysLimit := seemsFull && w.confirmLimits(ctx)
+
 	spec := w.Spec()
 	fileBytes := w.fileBytes()
-	total := totalBytes(files)
 	pass := pruning{files: files, now: now, expiryAge: spec.AuditAge(), fileBytes: fileBytes}
 	pass.excessBytes = total + fileBytes - int64(spec.AuditSize)
 
 	switch {
-	case pass.excessBytes > 0:
+	case obeysLimit && pass.excessBytes > 0:
 		// Thinning reads the whole log, so it must be rare. It therefore makes room for
 		// AuditSize/fileShare bytes, even if one file is smaller than that.
 		pass.slackBytes = int64(spec.AuditSize)/fileShare - fileBytes
@@ -88,6 +96,19 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		w.NoteLoss(pass.lost)
 	}
 	return w.pruneErr
+}
+
+// confirmLimits reports whether records may be deleted by the settings that w.Spec returns from now
+// on. The caller holds w.mu.
+func (w *Writer) confirmLimits(ctx context.Context) bool {
+	if time.Now().Before(w.confirmAt) {
+		return false
+	}
+	if err := w.ConfirmSpec(ctx); err != nil {
+		w.confirmAt = time.Now().Add(confirmPause)
+		return false
+	}
+	return true
 }
 
 // pruning is one call of Writer.prune.

@@ -58,6 +58,8 @@ type Writer struct {
 	Dir    string
 	Volume Trail
 	Spec   func() *config.VolumeSpec
+	// ConfirmSpec returns nil once Spec is current enough to delete records by it.
+	ConfirmSpec func(ctx context.Context) error
 	// IsDiskFull reports whether the disk has no more than the volume's reserve free.
 	IsDiskFull func() bool
 
@@ -87,6 +89,8 @@ type Writer struct {
 	pruneErr      error
 	pruneAt       time.Time
 	savedProgress *progress // nil until it has been read
+	// confirmAt is the time before which a failed ConfirmSpec is not tried again.
+	confirmAt time.Time
 	// skipped spans the records that limitBacklog has dropped before they were written.
 	skipped Range
 	// skipCause is reported if no other copy has those records.
