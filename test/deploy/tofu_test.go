@@ -141,7 +141,7 @@ func (m module) all() []resource {
 	return all
 }
 
-// TestTofu applies all modules to moto, and checks that a second plan is empty.
+// TestTofu applies all modules to moto, checks that a second plan is empty, and replaces a machine.
 func TestTofu(t *testing.T) {
 	binary := tool(t, "tofu", "tofu")
 	tool(t, "", "cloud-init")
@@ -157,10 +157,11 @@ func TestTofu(t *testing.T) {
 		t.Fatalf("copy the modules and providers: %v: %s", err, out)
 	}
 
+	moto := startMoto(t)
 	env := []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TF_CLI_ARGS=-no-color", "AWS_ACCESS_KEY_ID=test",
 		"AWS_SECRET_ACCESS_KEY=test", "AWS_EC2_METADATA_DISABLED=true", "AWS_MAX_ATTEMPTS=2",
-		"AWS_ENDPOINT_URL=" + startMoto(t), "AWS_ENDPOINT_URL_DLM=" + startLifecycleManager(t),
+		"AWS_ENDPOINT_URL=" + moto, "AWS_ENDPOINT_URL_DLM=" + startLifecycleManager(t),
 	}
 	tofu := func(args ...string) []byte {
 		t.Helper()
@@ -212,6 +213,42 @@ func TestTofu(t *testing.T) {
 
 	spec := files(t, named[three+`aws_instance.this["a"]`].Values.UserData)["/etc/holdfast/first-cluster.yaml"]
 	checkPolicy(t, named[three+`aws_iam_role_policy.route["a"]`], spec, "-f", "/dev/stdin")
+
+	// A machine that is gone must not know the secret with which the next one joins.
+	const secret = "/holdfast/three/secret"
+	const newAddress = "-var=host_number=20" // moto never frees that of a terminated instance
+	before := parameter(t, moto, secret)
+	tofu("apply", "-auto-approve", newAddress, "-replace="+three+`aws_instance.this["c"]`)
+	if parameter(t, moto, secret) == before {
+		t.Error("the secret after the replacement of a machine: got the old one, want a new one")
+	}
+	tofu("plan", "-detailed-exitcode", newAddress)
+}
+
+// parameter returns the value of an SSM parameter in the emulator at the URL moto.
+func parameter(t *testing.T, moto, name string) string {
+	t.Helper()
+	query := strings.NewReader(`{"Name": "` + name + `", "WithDecryption": true}`)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, moto, query)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Content-Type", "application/x-amz-json-1.1")
+	request.Header.Set("X-Amz-Target", "AmazonSSM.GetParameter")
+	// The emulator takes the region and the service from this header, and checks no signature.
+	request.Header.Set("Authorization", "AWS4-HMAC-SHA256 Credential=test/20270101/us-west-2/ssm/aws4_request")
+
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+
+	var answer struct{ Parameter struct{ Value string } }
+	if err := json.NewDecoder(response.Body).Decode(&answer); err != nil || answer.Parameter.Value == "" {
+		t.Fatalf("parameter %s: got %s and %v, want a value", name, response.Status, err)
+	}
+	return answer.Parameter.Value
 }
 
 // checkPolicy compares a policy's actions with those that holdfast-aws asks for.

@@ -32,9 +32,15 @@ locals {
   packages = [for name in ["holdfast", "holdfast-aws"] : { url = "s3://packages/${name}.deb", sha256 = sha256(name) }]
 }
 
+variable "host_number" {
+  type    = number
+  default = null
+}
+
 module "three" {
   source          = "../three-zones"
   name            = "three"
+  host_number     = var.host_number
   subnet_ids      = slice(aws_subnet.this[*].id, 0, 3)
   ami             = data.aws_ami.any.id
   packages        = local.packages

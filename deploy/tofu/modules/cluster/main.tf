@@ -22,6 +22,8 @@ locals {
   ]
   arn = "arn:${data.aws_partition.current.partition}:ec2:${data.aws_region.current.region}:${data.aws_caller_identity.current.account_id}"
 
+  secret_name = "/holdfast/${var.name}/secret"
+
   cluster_file = yamlencode({
     volumes = [{
       name = "main"
@@ -49,17 +51,13 @@ ephemeral "aws_secretsmanager_random_password" "secret" {
 }
 
 resource "aws_ssm_parameter" "secret" {
-  name             = "/holdfast/${var.name}/secret"
-  type             = "SecureString"
-  value_wo         = ephemeral.aws_secretsmanager_random_password.secret.random_password
-  value_wo_version = 1
+  name     = local.secret_name
+  type     = "SecureString"
+  value_wo = ephemeral.aws_secretsmanager_random_password.secret.random_password
 
-  lifecycle {
-    precondition {
-      condition     = length(distinct([for subnet in data.aws_subnet.this : subnet.availability_zone])) == length(local.machines)
-      error_message = "Each machine, including the witness, needs a zone of its own."
-    }
-  }
+  # The secret changes with the instances, so that one that is gone does not know it. Nodes do not
+  # need it, and holdfast-setup reads it anew for each run.
+  value_wo_version = parseint(substr(sha256(join(" ", [for instance in aws_instance.this : instance.id])), 0, 7), 16) + 1
 }
 
 # Each machine has its own role, so that the witness cannot change routes.
@@ -73,7 +71,7 @@ module "machine" {
   cloud_init   = "node.yaml"
   settings = {
     FORM           = "--cluster ${var.name} --name ${each.key} ${join(" ", local.list)}"
-    SECRET_COMMAND = "aws ssm get-parameter --region ${data.aws_region.current.region} --name ${aws_ssm_parameter.secret.name} --with-decryption --query Parameter.Value --output text"
+    SECRET_COMMAND = "aws ssm get-parameter --region ${data.aws_region.current.region} --name ${local.secret_name} --with-decryption --query Parameter.Value --output text"
     DISK           = "/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_${replace(aws_ebs_volume.this[each.key].id, "-", "")}"
     ENCRYPTED      = aws_ebs_volume.this[each.key].encrypted ? "yes" : "no"
     RUN_GROUPS     = "yes"
@@ -114,6 +112,13 @@ resource "aws_security_group" "nodes" {
   name        = "${var.name}-nodes"
   description = "Traffic between Holdfast nodes"
   vpc_id      = data.aws_subnet.this["a"].vpc_id
+
+  lifecycle {
+    precondition {
+      condition     = length(distinct([for subnet in data.aws_subnet.this : subnet.availability_zone])) == length(local.machines)
+      error_message = "Each machine, including the witness, needs a zone of its own."
+    }
+  }
 }
 
 resource "aws_vpc_security_group_ingress_rule" "nodes" {
@@ -176,6 +181,9 @@ resource "aws_volume_attachment" "this" {
   volume_id                      = aws_ebs_volume.this[each.key].id
   instance_id                    = aws_instance.this[each.key].id
   stop_instance_before_detaching = true
+
+  # A new instance reads the secret once it has its disk, and must not get the old one.
+  depends_on = [aws_ssm_parameter.secret]
 }
 
 output "mount" {
