@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -621,6 +622,7 @@ func (n *Node) assembleAdministration() {
 	n.exposure = exposure.New(n.id.Name, n.exposingExports)
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)
 	n.login = login.New(n.vault.ClusterKey, n.state)
+	n.login.Endorser = func() (uint64, crypto.Signer) { return n.id.Node, n.vault.Credentials().Key() }
 	n.newAddresses = readdress.New(readdress.Config{
 		Identity: n.id,
 		Data:     n.local.Data,

@@ -4,6 +4,7 @@ package lab
 
 import (
 	"context"
+	"crypto"
 	"crypto/tls"
 	"encoding/hex"
 	"errors"
@@ -21,6 +22,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -357,6 +359,9 @@ func (d *decade) replaceKeys() {
 	if got := d.doorsOpenedBy(stolen[len(stolen)-1]); len(got) != 2 {
 		d.Fatalf("before the rotation: a member's image opens %q, want both the port and the page", got)
 	}
+	if got := d.doorsOpenedBy(stolen[0]); len(got) > 0 {
+		d.Errorf("before the rotation: the disk of a removed node opens %q, want nothing", got)
+	}
 
 	asked := other(d.T, d.servers, awaitHealthy(d.T, d.servers))
 	handedOut := appears(identity.Dir(d.servers.Nodes[1].Data), "next.json")
@@ -394,7 +399,9 @@ func (d *decade) doorsOpenedBy(id *identity.Identity) (doors []string) {
 		doors = append(doors, "the port")
 	}
 
-	forger := login.New(cluster.FixedKey(id.ClusterKey), func() *cluster.State { return new(cluster.State) })
+	state := &cluster.State{Version: clusterversion.EndorsedSessions}
+	forger := login.New(cluster.FixedKey(id.ClusterKey), func() *cluster.State { return state })
+	forger.Endorser = func() (uint64, crypto.Signer) { return id.Node, creds.Key() }
 	expires := time.Now().Add(time.Hour)
 	session := &login.Session{ID: "1", Name: "x", BaseRole: cluster.UserAdministrator, Expires: expires}
 	cookie, proof := forger.Cookie(session)

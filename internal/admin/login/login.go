@@ -35,6 +35,9 @@ import (
 
 // Authenticator verifies passwords, tokens, links and sessions. It is safe for concurrent use.
 type Authenticator struct {
+	// Endorser must be set before a cookie or a ticket is made.
+	Endorser Endorser
+
 	keys  cluster.KeySource
 	state func() *cluster.State
 	// hashing admits one password hash at a time, so that logins take at most one processor from

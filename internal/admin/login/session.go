@@ -154,13 +154,19 @@ func (a *Authenticator) check(session *Session) error {
 func (a *Authenticator) sign(purpose string, v any) string {
 	payload, _ := json.Marshal(v) // strings, numbers and current times can always be encoded
 	text := encoding.EncodeToString(payload)
-	return text + "." + a.mac(purpose, text)
+	signed := text + "." + a.mac(purpose, text)
+
+	if endorsed := a.endorse(purpose, text); endorsed != "" {
+		signed += "." + endorsed
+	}
+	return signed
 }
 
 // decodeSigned reads the output of sign into v, and reports whether it is genuine.
 func (a *Authenticator) decodeSigned(purpose, signed string, v any) bool {
-	text, mac, _ := strings.Cut(signed, ".")
-	if !equal(mac, a.mac(purpose, text)) {
+	text, signatures, _ := strings.Cut(signed, ".")
+	mac, endorsed, _ := strings.Cut(signatures, ".")
+	if !equal(mac, a.mac(purpose, text)) || !a.isEndorsed(purpose, text, endorsed) {
 		return false
 	}
 

@@ -203,3 +203,6 @@ const UnprotectedClaims = release12
 
 // DelegationTerms records in each delegation by which rule its holder was admitted.
 const DelegationTerms = release12
+
+// EndorsedSessions demands that a member has signed a session of the web page with its own key.
+const EndorsedSessions = release12
