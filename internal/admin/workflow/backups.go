@@ -208,7 +208,7 @@ func (w Volumes) setKeyFile(ctx context.Context, name string, step *peerapi.Back
 	silent, err := w.Repositories.CheckRepository(ctx, &api.VolumeRequest{Spec: *spec, Confirm: true}, job)
 	if err != nil {
 		return api.Change{}, conflict("backup job %s keeps its old key, because a node could not use the one that "+
-			"the volume's leader has. Check that %s is the same on all data nodes, and repeat the command (%v)",
+			"the volume's leader has. Copy the leader's %s to all data nodes, and repeat the command (%v)",
 			job.Name, step.NewKeyFile, err)
 	}
 

@@ -178,8 +178,9 @@ func (p *packer) send(ctx context.Context) error {
 
 	// A writer that is cut off learns of a new key only from the repository. The pack is complete,
 	// so if the key still fits, all its data is from before any change. The check comes before the
-	// wait, so that it overlaps with the previous upload.
-	if err := p.session.repo.checkKeyFits(ctx); err != nil {
+	// wait, so that it overlaps with the previous upload. A read that merely fails is no reason to
+	// give up a long backup.
+	if err := p.session.repo.checkKeyFits(ctx); errors.Is(err, ErrWrongKey) {
 		return err
 	}
 	if err := p.wait(); err != nil {
