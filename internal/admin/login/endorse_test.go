@@ -2,6 +2,7 @@ package login
 
 import (
 	"crypto"
+	"strings"
 	"testing"
 
 	"holdfast/internal/base/clusterversion"
@@ -83,11 +84,36 @@ func TestEndorsementCoversSession(t *testing.T) {
 	nodes.state.Version = clusterversion.EndorsedSessions
 	nodes.addMember(t, nodes.b, 2)
 
-	endorsed := nodes.b.endorse("cookie", "viewer")
-	if !nodes.b.isEndorsed("cookie", "viewer", endorsed) {
-		t.Error("an endorsement is refused for its own text")
+	const viewer = `{"role":"viewer"}`
+	payload := string(nodes.b.endorse("cookie", []byte(viewer)))
+	if object, trusted := nodes.b.endorsed("cookie", []byte(payload)); !trusted || string(object) != viewer {
+		t.Errorf("the genuine object: got %s, %t; want %s, true", object, trusted, viewer)
 	}
-	if nodes.b.isEndorsed("cookie", "owner", endorsed) || nodes.b.isEndorsed("ticket", "viewer", endorsed) {
-		t.Error("an endorsement is accepted for another text or purpose")
+	if _, trusted := nodes.b.endorsed("ticket", []byte(payload)); trusted {
+		t.Error("an endorsement is accepted for another purpose")
+	}
+
+	for _, forged := range []string{
+		strings.Replace(payload, "viewer", "owner", 1),
+		strings.TrimSuffix(payload, "}") + `,"role":"owner"}`,
+	} {
+		if object, trusted := nodes.b.endorsed("cookie", []byte(forged)); trusted {
+			t.Errorf("%s is accepted as %s", forged, object)
+		}
+	}
+}
+
+func TestSessionOutlastsUpgrade(t *testing.T) {
+	nodes := newFixture(t)
+	nodes.state.Version = clusterversion.EndorsedSessions - 1
+	nodes.addMember(t, nodes.a, 1)
+	session := newSession(nodes.state, "root", cluster.UserAdministrator)
+	cookie, proof := nodes.a.Cookie(&session)
+
+	for _, version := range []uint32{clusterversion.EndorsedSessions - 1, clusterversion.EndorsedSessions} {
+		nodes.state.Version = version
+		if _, err := nodes.b.Resume(cookie, proof); err != nil {
+			t.Errorf("at version %d: %v", version, err)
+		}
 	}
 }

@@ -153,20 +153,14 @@ func (a *Authenticator) check(session *Session) error {
 // sign returns v with a signature for one purpose.
 func (a *Authenticator) sign(purpose string, v any) string {
 	payload, _ := json.Marshal(v) // strings, numbers and current times can always be encoded
-	text := encoding.EncodeToString(payload)
-	signed := text + "." + a.mac(purpose, text)
-
-	if endorsed := a.endorse(purpose, text); endorsed != "" {
-		signed += "." + endorsed
-	}
-	return signed
+	text := encoding.EncodeToString(a.endorse(purpose, payload))
+	return text + "." + a.mac(purpose, text)
 }
 
 // decodeSigned reads the output of sign into v, and reports whether it is genuine.
 func (a *Authenticator) decodeSigned(purpose, signed string, v any) bool {
-	text, signatures, _ := strings.Cut(signed, ".")
-	mac, endorsed, _ := strings.Cut(signatures, ".")
-	if !equal(mac, a.mac(purpose, text)) || !a.isEndorsed(purpose, text, endorsed) {
+	text, mac, _ := strings.Cut(signed, ".")
+	if !equal(mac, a.mac(purpose, text)) {
 		return false
 	}
 
@@ -174,7 +168,9 @@ func (a *Authenticator) decodeSigned(purpose, signed string, v any) bool {
 	if err != nil {
 		return false
 	}
-	return json.Unmarshal(payload, v) == nil
+
+	payload, trusted := a.endorsed(purpose, payload)
+	return trusted && json.Unmarshal(payload, v) == nil
 }
 
 // Cookie returns the two halves of a session's credential. Scripts cannot read the cookie, but a

@@ -92,17 +92,6 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role(),
 		"from", from.AddrPort().Addr().String())
 
-	cookie, _ := s.cfg.Login.Cookie(&session) // describe sends the proof
-	http.SetCookie(w, &http.Cookie{
-		Name:     s.cookieName(),
-		Value:    cookie,
-		Path:     "/",
-		Secure:   true,
-		HttpOnly: true,
-		SameSite: http.SameSiteStrictMode,
-		// Unlike Expires, a duration does not depend on the browser's clock. It is rounded up.
-		MaxAge: int(time.Until(session.Expires).Seconds()) + 1,
-	})
 	s.describe(w, r, &session)
 }
 
@@ -171,9 +160,22 @@ func (s *Server) sessionOf(r *http.Request) (login.Session, error) {
 	return s.cfg.Login.Resume(value, r.Header.Get(headerProof))
 }
 
-// describe responds with a session's user, its proof and a fresh ticket.
+// describe responds with a session's user, its proof and a fresh ticket. It also sets the cookie
+// anew, because the one that the browser has may be from a node that is about to leave, or from an
+// earlier release.
 func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login.Session) {
-	_, proof := s.cfg.Login.Cookie(session)
+	cookie, proof := s.cfg.Login.Cookie(session)
+	http.SetCookie(w, &http.Cookie{
+		Name:     s.cookieName(),
+		Value:    cookie,
+		Path:     "/",
+		Secure:   true,
+		HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+		// Unlike Expires, a duration does not depend on the browser's clock. It is rounded up.
+		MaxAge: int(time.Until(session.Expires).Seconds()) + 1,
+	})
+
 	response := sessionResponse{
 		Name:        session.Name,
 		Role:        string(session.Role()),
