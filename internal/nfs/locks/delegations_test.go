@@ -55,7 +55,9 @@ func TestDelegationEligibility(t *testing.T) {
 			})
 			w.want("LockV3", st, nfsstatus.OK)
 		}, false},
-		{"twice", func(w *world, id, _ ClientID) { w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second) }, false},
+		{"twice", func(w *world, id, _ ClientID) {
+			w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second)
+		}, false},
 		{"after a recall", func(w *world, id, other ClientID) {
 			w.Delegations.Delegate(w.kv, id, 5, handle, anyTerms, 100*second)
 			w.Delegations.BreakDelegations(w.kv, other, 5, 100*second)
@@ -356,7 +358,9 @@ func TestOutdatedNoticesChanges(t *testing.T) {
 	const now = 100 * second
 	for name, change := range map[string]func(w *world, entitled *ClientID){
 		"export": func(_ *world, entitled *ClientID) { *entitled = 0 },
-		"grant":  func(w *world, _ *ClientID) { w.Delegations.Offer(w.kv, w.client("b"), 6, []byte("fh"), anyTerms, now) },
+		"grant": func(w *world, _ *ClientID) {
+			w.Delegations.Offer(w.kv, w.client("b"), 6, []byte("fh"), anyTerms, now)
+		},
 		"lock": func(w *world, _ *ClientID) {
 			w.index.history.now = now
 			w.index.history.record(w.kv, 5)
