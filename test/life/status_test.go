@@ -128,8 +128,12 @@ func (t *turn) settle(status *api.Status) {
 	for _, m := range slices.Clone(t.machines) {
 		// A disk that hangs or is nearly full only shows when something is written to it.
 		m.troubled = m.SystemDisk.Hangs() || m.Disk.Limited() || t.hasLimitedDrive(m)
-		m.leaving = false
-		if status.NodeNamed(m.Name) == nil {
+
+		// The status can say OK during the last steps of a removal, when the other nodes no longer
+		// keep that node informed.
+		listed := status.NodeNamed(m.Name)
+		m.leaving = listed != nil && listed.Leaving
+		if listed == nil {
 			t.discard(m)
 		}
 	}
