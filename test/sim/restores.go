@@ -79,7 +79,12 @@ func (r *restorer) next(all []dataset.Info) *dataset.Command {
 	scratch := all[i].Path
 	if r.parts[scratch] == nil || r.rng.chance(abandonChance) {
 		if r.merging.chance(abandonChance) {
-			return &dataset.Command{SetRestores: []byte(strconv.Quote(scratch))}
+			// The volume only carries these records, so any JSON will do.
+			records := []byte(strconv.Quote(scratch))
+			if r.merging.chance(0.5) {
+				return &dataset.Command{SetBackups: records}
+			}
+			return &dataset.Command{SetRestores: records}
 		}
 		return &dataset.Command{Destroy: &dataset.Destroy{Path: scratch}}
 	}
