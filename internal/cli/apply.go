@@ -15,6 +15,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/examples"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 )
 
@@ -248,6 +249,11 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+			if len(planned.Changes) == 0 && !dryRun {
+				if err := o.confirmMatch(cmd, planned); err != nil {
+					return err
+				}
+			}
 			if err := o.showPlan(planned, false /* isLastOutput */); err != nil {
 				return err
 			}
@@ -333,6 +339,19 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	forceFlag(cmd, &force)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for new addresses to respond")
 	return cmd
+}
+
+// confirmMatch sends a file that changes nothing, because only the node can tell that no earlier
+// change is still waiting to take effect. Its objections to the settings themselves do not matter,
+// since those are in force already.
+func (o *options) confirmMatch(cmd *cobra.Command, planned *plan) error {
+	_, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.Apply(ctx, api.ApplyRequest{Base: planned.Revision, Spec: *planned.spec})
+	})
+	if errors.Is(err, cause.Invalid) || errors.Is(err, cause.Conflict) || errors.Is(err, cause.Denied) {
+		return nil
+	}
+	return err
 }
 
 // showPlan prints the planned changes. A command must print only one JSON value, so JSON is printed

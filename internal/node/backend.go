@@ -106,6 +106,7 @@ func (n *Node) workflowEnv() workflow.Env {
 		OnLeader:    n.leaders.Do,
 		Record:      n.recordEvent,
 		Unconfirmed: n.peers.Unconfirmed,
+		Drain:       n.cluster.Drain,
 	}
 }
 

@@ -91,6 +91,37 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
+// A change that has timed out can stay in the cluster's log, and take effect later. A request for
+// the old setting must therefore not succeed merely because there is nothing to change yet.
+func TestRequestBehindUndecidedChange(t *testing.T) {
+	takeBack := func(t *turn) {
+		defer t.reconnect()
+		v := t.volumes[0]
+		t.setAccess(v, v.data(), noAccess)
+
+		_, leader := t.leaders()
+		down := t.otherThan(leader)
+		t.powerOff(down)
+		t.sleep(noticeTime)
+		t.hang(leader)
+
+		t.desk = leader
+		t.calm = false
+		t.setAccess(v, v.data(), readWrite)
+		t.sleep(doubtTime)
+		t.desk = t.otherThan(leader, down)
+		t.setAccess(v, v.data(), noAccess)
+
+		// The other two nodes would elect a leader that lacks the change.
+		leader.SystemDisk.Release()
+		t.sleep(noticeTime)
+	}
+
+	if result := tell(t, script(threeWithDrives, action{do: takeBack})); result.rule != "" {
+		t.Errorf("\n%v", result)
+	}
+}
+
 // A node of a pair stops when its disk hangs. Its goroutines outlive that by some seconds, during
 // which a power cut must not take it for a running node.
 func TestPowerCutWhileANodeStopsItself(t *testing.T) {

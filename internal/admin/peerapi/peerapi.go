@@ -198,6 +198,8 @@ type Progress struct {
 	// Current means that the node is the cluster leader and holds the lease, so that its state has
 	// every command that was acknowledged before the request.
 	Current bool `json:"current,omitzero"`
+	// Pending means that the node's log has entries that are not in that state yet.
+	Pending bool `json:"pending,omitzero"`
 }
 
 // SettingsRevision identifies the settings that a volume has in one cluster state.

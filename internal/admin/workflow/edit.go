@@ -222,8 +222,12 @@ func (w Volumes) editNode(
 	if err := refuseProblems(change.Findings); err != nil && !request.Force {
 		return change, err
 	}
-	if request.DryRun || len(change.Changes) == 0 {
+	if request.DryRun {
 		return change, nil
+	}
+	if len(change.Changes) == 0 {
+		nodesIn := func(state *cluster.State) []config.NodeSpec { return state.Spec().Nodes }
+		return change, confirmUnchanged(ctx, w.Env, state, nodesIn)
 	}
 
 	done, err := w.do(ctx, cmd)

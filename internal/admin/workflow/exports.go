@@ -126,10 +126,20 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 
 	removes := set.Export == nil
 	unchanged := !removes && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
+	if unchanged && dryRun {
+		return api.Change{Revision: state.Revision}, nil
+	}
 	if unchanged {
-		if !dryRun {
-			w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
+		exportIn := func(state *cluster.State) *config.Export {
+			if volume := state.Volume(set.Volume); volume != nil {
+				return volume.Spec.Export(set.Path)
+			}
+			return nil
 		}
+		if err := confirmUnchanged(ctx, w.Env, state, exportIn); err != nil {
+			return api.Change{}, err
+		}
+		w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
 		return api.Change{Revision: state.Revision}, nil
 	}
 

@@ -227,10 +227,15 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 	if err != nil {
 		return change, err
 	}
+	if len(change.Changes) == 0 && request.DryRun {
+		return change, nil
+	}
 	if len(change.Changes) == 0 {
-		if !request.DryRun {
-			w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
+		specIn := func(state *cluster.State) *config.VolumeSpec { return state.Spec().Volume(volume.Spec.Name) }
+		if err := confirmUnchanged(ctx, w.Env, state, specIn); err != nil {
+			return change, err
 		}
+		w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
 		return change, nil
 	}
 
@@ -322,7 +327,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 		return change, tryCommand(ctx, state, cmd)
 	}
 	if len(change.Changes) == 0 {
-		return change, nil
+		return change, confirmUnchanged(ctx, w.Env, state, (*cluster.State).Spec)
 	}
 
 	for _, step := range change.Changes {

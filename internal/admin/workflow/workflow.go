@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"sync"
 	"time"
 
@@ -48,6 +49,8 @@ type Env struct {
 	Record func(e event.Event)
 	// Unconfirmed is peers.Peers.Unconfirmed.
 	Unconfirmed func(ctx context.Context, count uint64) []string
+	// Drain, if set, is clustergroup.Member.Drain.
+	Drain func(ctx context.Context) (*cluster.State, error)
 }
 
 // onLeader is Env.OnLeader with static types.
@@ -102,6 +105,26 @@ func (e Env) execute(ctx context.Context, cmd cluster.Command) (cluster.Result, 
 	waiting.Wait()
 	e.warnOfAffectedClients(ctx, &cmd, before, after)
 	return result, nil
+}
+
+// confirmUnchanged must precede the success of a request that has found nothing to change in the
+// state before. An earlier command that has timed out may still be in the log, and would otherwise
+// undo the request afterward. settings returns what the request has compared.
+func confirmUnchanged[T any](
+	ctx context.Context, env Env, before *cluster.State, settings func(*cluster.State) T,
+) error {
+	if env.Drain == nil {
+		return nil
+	}
+	after, err := env.Drain(ctx)
+	if err != nil {
+		return err
+	}
+
+	if after.Revision != before.Revision && !reflect.DeepEqual(settings(before), settings(after.WithoutSecrets())) {
+		return api.Errorf(http.StatusPreconditionFailed, "the configuration has just changed; read it again")
+	}
+	return nil
 }
 
 // doAt is like do for a command that is based on a revision. A conflict gets status 412 if the

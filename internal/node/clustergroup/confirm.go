@@ -28,8 +28,37 @@ var ErrBehind = cause.Errorf(cause.Unavailable, "is behind the cluster's leader"
 func (g *Member) Progress() peerapi.Progress {
 	// The lease is checked first. A state that is read later has at least what the leader had then.
 	current := g.ServingTerm() != 0 && g.aloneDecision.Load() == nil
+	pending := false
+	if current {
+		status := g.replica.Status()
+		pending = status.Last > status.Applied
+	}
+
 	state, index := g.StateAndIndex()
-	return peerapi.Progress{Count: state.Count, Index: index, Current: current && state.ID != ""}
+	return peerapi.Progress{Count: state.Count, Index: index, Current: current && state.ID != "", Pending: pending}
+}
+
+// Drain is like Confirm, but the state also has the commands that were merely proposed before the
+// call. Their callers may have given up, and they can still take effect.
+func (g *Member) Drain(ctx context.Context) (*cluster.State, error) {
+	deadline := time.Now().Add(LeaderTimeout + g.pace.Slack())
+	for {
+		changed := g.Changes.Next()
+		asking, cancel := context.WithDeadline(ctx, deadline)
+		progress := g.leadersProgress(asking)
+		cancel()
+		if progress.Current && !progress.Pending {
+			break
+		}
+
+		if !wait.AtMost(ctx, LeaderPoll, changed) || time.Now().After(deadline) {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "the cluster cannot record changes at present, "+
+				"so an earlier one may yet take effect: see `holdfast status`, and then repeat this command")
+		}
+	}
+
+	confirmed, err := g.Confirm(ctx, LeaderTimeout)
+	return confirmed.State, err
 }
 
 // Confirm returns a state that has every command that was acknowledged before the call. It fails
