@@ -245,14 +245,22 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			}
 			defer c.Close()
 
-			planned, err := o.makePlan(cmd.Context(), c, file)
+			given, err := o.readSpec(file)
 			if err != nil {
 				return err
 			}
-			if len(planned.Changes) == 0 && !dryRun {
-				if err := o.confirmMatch(cmd, planned); err != nil {
-					return err
+
+			// A file that matches must not fail because something else changes, such as a claim.
+			var planned *plan
+			_, err = api.RetryStale(func() (_ api.Change, err error) {
+				planned, err = o.planFor(cmd.Context(), c, given)
+				if err == nil && len(planned.Changes) == 0 && !dryRun {
+					err = o.confirmMatch(cmd, planned)
 				}
+				return api.Change{}, err
+			})
+			if err != nil {
+				return err
 			}
 			if err := o.showPlan(planned, false /* isLastOutput */); err != nil {
 				return err
