@@ -25,6 +25,16 @@ func oldKeys(status *view, found func(finding)) {
 	}
 
 	for _, name := range status.nodesIn(api.NodeOldKeys) {
+		// The cluster has no certificate on record by which it could readmit such a node.
+		if neverRan := status.NodeNamed(name).Expires.IsZero(); neverRan {
+			found(finding{
+				Node:   name,
+				Text:   "node " + name + missed,
+				Remedy: run("It has no data yet, so run ", holdfast("node", "replace", name)),
+			})
+			continue
+		}
+
 		found(finding{
 			Node: name,
 			Text: "node " + name + missed,

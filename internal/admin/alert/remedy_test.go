@@ -140,6 +140,12 @@ func TestSteps(t *testing.T) {
 		code    string
 		want    []api.Step
 	}{
+		"a node that has never run and has old keys": {situation{func(s *api.Status) {
+			s.NodeNamed("c").State = api.NodeOldKeys
+			s.NodeNamed("c").Expires = time.Time{}
+		}}, "old-keys", []api.Step{
+			{Action: api.ActionRun, Command: []string{"holdfast", "node", "replace", "c"}},
+		}},
 		"a lost node": {situation{silent}, "node-silent", []api.Step{
 			{Action: api.ActionStart, Nodes: []string{"c"}},
 			{Action: api.ActionCheckNetwork, Nodes: []string{"c"}},
