@@ -3,7 +3,9 @@ package life
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -19,6 +21,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/nfs/portmap"
+	"holdfast/internal/wire/rpc"
 )
 
 // A scenario is a story that is written by hand, because it has once broken a rule.
@@ -118,6 +122,35 @@ func TestRequestBehindUndecidedChange(t *testing.T) {
 	}
 
 	if result := tell(t, script(threeWithDrives, action{do: takeBack})); result.rule != "" {
+		t.Errorf("\n%v", result)
+	}
+}
+
+// An NFSv3 client first asks the port mapper, and autofs does not try again if that fails. So the
+// port mapper must be at a volume's new address by the time that the command has succeeded.
+func TestPortMapperFollowsAddress(t *testing.T) {
+	readdress := func(t *turn) {
+		v := t.volumes[0]
+		for host := range 5 {
+			ip := netip.MustParseAddr(fmt.Sprintf("%s.%d", t.site.Network, firstVolumeHost+maxVolumes+host))
+			if !t.holdfast("volume", "set", v.name, "--address", ip.String()+"/24", "--force").ok {
+				t.fail(ruleTruth, "the address could not be changed")
+			}
+			v.address = ip.String() + ":2049"
+
+			var err error
+			t.asProcess(t.guest, "# a client asks for the port of MOUNT", func(ctx context.Context) reply {
+				mapper := netip.AddrPortFrom(ip, portmap.DefaultPort)
+				_, err = portmap.Lookup(ctx, netip.Addr{}, mapper, rpc.ProgMount, 3)
+				return reply{ok: err == nil}
+			})
+			if err != nil {
+				t.fail(ruleTruth, "an NFSv3 client cannot mount at the new address: %v", err)
+			}
+		}
+	}
+
+	if result := tell(t, script(threeNodes, action{do: readdress})); result.rule != "" {
 		t.Errorf("\n%v", result)
 	}
 }

@@ -247,6 +247,7 @@ func (l *listeners) change(leading context.Context, old, spec *config.VolumeSpec
 	}
 
 	l.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
+	l.host.Changed() // the node's port mapper must follow, or NFSv3 clients cannot mount there
 	l.leave(old, spec)
 	l.monitor.NoteBindResult(nil) // recheck whether the port can be bound
 	l.prepare(spec)
