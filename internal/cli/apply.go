@@ -350,12 +350,17 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 }
 
 // confirmMatch sends a file that changes nothing, because only the node can tell that no earlier
-// change is still waiting to take effect. Its objections to the settings themselves do not matter,
-// since those are in force already.
+// change is still waiting to take effect.
 func (o *options) confirmMatch(cmd *cobra.Command, planned *plan) error {
 	_, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		return c.Apply(ctx, api.ApplyRequest{Base: planned.Revision, Spec: *planned.spec})
 	})
+	return ignoreObjection(err)
+}
+
+// ignoreObjection returns the error of a request that changes nothing, unless the node merely
+// objects to the settings or to the caller. That does not matter, since they are in force already.
+func ignoreObjection(err error) error {
 	if errors.Is(err, cause.Invalid) || errors.Is(err, cause.Conflict) || errors.Is(err, cause.Denied) {
 		return nil
 	}

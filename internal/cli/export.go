@@ -70,8 +70,15 @@ func (o *options) changeExport(
 			return api.Change{}, fmt.Errorf("%w. To export it, use `holdfast export add %s %s --client CLIENT:OPTIONS`",
 				api.NotFound("export", path, spec.ExportPaths()), name, path)
 		}
-		if err := change(export); err != nil {
-			return api.Change{}, err
+
+		unchanged := api.ExportRequest{Export: export.Clone(), Base: base}
+		if refusal := change(export); refusal != nil {
+			// The refusal may be that a client is not listed, although a change that has timed out
+			// is about to add it. The node waits for such changes before it accepts no change.
+			if _, err := c.UpdateExport(ctx, name, unchanged); ignoreObjection(err) != nil {
+				return api.Change{}, err
+			}
+			return api.Change{}, refusal
 		}
 		return c.UpdateExport(ctx, name, api.ExportRequest{Export: *export, Base: base})
 	}

@@ -95,34 +95,58 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// A change that has timed out can stay in the cluster's log, and take effect later. A request for
-// the old setting must therefore not succeed merely because there is nothing to change yet.
+// A change that has timed out can stay in the cluster's log, and take effect later. A request that
+// takes it back must therefore neither succeed nor find nothing merely because it is not there yet.
 func TestRequestBehindUndecidedChange(t *testing.T) {
-	takeBack := func(t *turn) {
-		defer t.reconnect()
-		v := t.volumes[0]
-		t.setAccess(v, v.data(), noAccess)
-
-		_, leader := t.leaders()
-		down := t.otherThan(leader)
-		t.powerOff(down)
-		t.sleep(noticeTime)
-		t.hang(leader)
-
-		t.desk = leader
-		t.calm = false
-		t.setAccess(v, v.data(), readWrite)
-		t.sleep(doubtTime)
-		t.desk = t.otherThan(leader, down)
-		t.setAccess(v, v.data(), noAccess)
-
-		// The other two nodes would elect a leader that lacks the change.
-		leader.SystemDisk.Release()
-		t.sleep(noticeTime)
+	const (
+		addClient = "export set v1 /data --add-client 10.0.0.222:rw"
+		addExport = "export add v1 /new --client 10.0.0.222:rw"
+	)
+	tests := []struct{ name, change, takeBack string }{
+		{"old setting of an export", "export set v1 /data --audit opens", "export set v1 /data --audit none"},
+		{"old setting of a volume", "volume set v1 --delegations none", "volume set v1 --delegations auto"},
+		{"old cluster file", addClient, "config apply --yes -f -"},
+		{"removal of a client", addClient, "export set v1 /data --remove-client 10.0.0.222"},
+		{"removal of an export", addExport, "export remove v1 /new"},
+		{"removal of an export's files", addExport, "export remove v1 /new --delete-data --yes=/new"},
 	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			do := func(t *turn) { t.takeBackUndecided(strings.Fields(test.change), strings.Fields(test.takeBack)) }
+			if result := tell(t, script(threeWithDrives, action{do: do})); result.rule != "" {
+				t.Errorf("\n%v", result)
+			}
+		})
+	}
+}
 
-	if result := tell(t, script(threeWithDrives, action{do: takeBack})); result.rule != "" {
-		t.Errorf("\n%v", result)
+// takeBackUndecided runs the command takeBack, with the former cluster file as its input, while
+// the command change is in the log but not committed.
+func (t *turn) takeBackUndecided(change, takeBack []string) {
+	defer t.reconnect()
+	before := t.holdfast("config", "show").out
+
+	_, leader := t.leaders()
+	down := t.otherThan(leader)
+	follower := t.otherThan(leader, down)
+	t.powerOff(down)
+	t.sleep(noticeTime)
+	t.hang(leader)
+
+	t.calm = false
+	t.on(leader, change...)
+	t.sleep(doubtTime)
+	result := t.onWithInput(follower, before, takeBack...)
+
+	// The other two nodes would elect a leader that lacks the change.
+	leader.SystemDisk.Release()
+	t.sleep(noticeTime)
+
+	if !strings.Contains(result.errOut, "an earlier one may yet take effect") {
+		t.fail(ruleTruth, "the command does not say that its outcome is open: %s%s", result.out, result.errOut)
+	}
+	if t.on(follower, "config", "show").out == before {
+		t.fail(ruleTruth, "the first change has not taken effect, so this story shows nothing")
 	}
 }
 

@@ -88,12 +88,25 @@ func (w Volumes) UpdateExport(ctx context.Context, name string, request api.Expo
 
 // DeleteExport removes an export, and deletes its files if asked to.
 func (w Volumes) DeleteExport(ctx context.Context, name string, options api.ExportOptions) (api.Change, error) {
-	if options.DeleteData {
-		return w.DestroyExport(ctx, name, options.Path)
-	}
+	// The export can appear while its absence is being confirmed.
+	return api.RetryStale(func() (api.Change, error) {
+		if options.DeleteData {
+			return w.DestroyExport(ctx, name, options.Path)
+		}
 
-	// A SetExport without an Export removes the one at its path.
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path}, false /* dryRun */)
+		// A SetExport without an Export removes the one at its path.
+		return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path}, false /* dryRun */)
+	})
+}
+
+// confirmExport is confirmUnchanged for the named volume's export at path, or for its absence.
+func (w Volumes) confirmExport(ctx context.Context, before *cluster.State, name, path string) error {
+	return confirmUnchanged(ctx, w.Env, before, func(state *cluster.State) *config.Export {
+		if volume := state.Volume(name); volume != nil {
+			return volume.Spec.Export(path)
+		}
+		return nil
+	})
 }
 
 // setExport checks the addition, change or removal of one export and, except in a dry run, commits
@@ -109,7 +122,13 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
 			"the configuration has changed since revision %d; read it again", set.Base)
 	}
+	removes := set.Export == nil
 	if !set.Add && volume.Spec.Export(set.Path) == nil {
+		if removes {
+			if err := w.confirmExport(ctx, state, set.Volume, set.Path); err != nil {
+				return api.Change{}, err
+			}
+		}
 		return api.Change{}, api.NotFound("export", set.Path, volume.Spec.ExportPaths())
 	}
 
@@ -124,19 +143,12 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun b
 		return api.Change{}, err
 	}
 
-	removes := set.Export == nil
 	unchanged := !removes && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
 	if unchanged && dryRun {
 		return api.Change{Revision: state.Revision}, nil
 	}
 	if unchanged {
-		exportIn := func(state *cluster.State) *config.Export {
-			if volume := state.Volume(set.Volume); volume != nil {
-				return volume.Spec.Export(set.Path)
-			}
-			return nil
-		}
-		if err := confirmUnchanged(ctx, w.Env, state, exportIn); err != nil {
+		if err := w.confirmExport(ctx, state, set.Volume, set.Path); err != nil {
 			return api.Change{}, err
 		}
 		w.awaitSettings(ctx, state, volume) // an earlier request may not have taken effect yet
@@ -516,6 +528,11 @@ func (w Volumes) DestroyExport(ctx context.Context, name, path string) (api.Chan
 	}
 
 	exported := volume.Spec.Export(path) != nil
+	if !exported {
+		if err := w.confirmExport(ctx, state, name, path); err != nil {
+			return api.Change{}, err
+		}
+	}
 	if err := w.checkDestroy(ctx, &volume.Spec, path, exported); err != nil {
 		return api.Change{}, err
 	}
