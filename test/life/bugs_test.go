@@ -36,6 +36,7 @@ var bugs = map[string][]edit{
 	"unconfirmed requests": {
 		returning("internal/node/confirm/confirm.go", "w http.ResponseWriter, r *http.Request) error {", "nil"),
 		returning("internal/cluster/credential.go", "Check(s *State) error {", "nil"),
+		returning("internal/admin/workflow/workflow.go", "settings func(*cluster.State) T,\n) error {", "nil"),
 	},
 	"hidden lag": {
 		returning("internal/node/clustergroup/confirm.go", "peer *core.PeerStatus) time.Duration {", "0"),

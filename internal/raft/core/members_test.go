@@ -512,3 +512,41 @@ func TestRemovedWhileAppending(t *testing.T) {
 	}
 	leader.core.AppendDone(leader.clock(), &AppendWork{responses: []raftpb.Message{msg}})
 }
+
+// The others learn that a promotion is committed from the leader's next message. Until then, the
+// group depends on its two former voters, as it did before the promotion.
+func TestLeaderDiesAfterPromotion(t *testing.T) {
+	tests := []struct {
+		name       string
+		delay      time.Duration // from the leader's applying the promotion to its crash
+		mustReturn bool
+	}{
+		{"at once", 0, true},
+		{"after a heartbeat", 30 * time.Millisecond, false},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			for seed := range uint64(20) {
+				group := calm(t, seed, 2)
+				group.mustPropose()
+				leader := group.leader()
+
+				group.want = []uint64{1, 2, group.joiner().id}
+				if !group.until(20*time.Second, func() bool { return len(leader.core.conf.Voters) == 3 }) {
+					t.Fatalf("seed %d: the learner is not promoted", seed)
+				}
+				group.run(test.delay)
+				leader.crash()
+
+				if test.mustReturn {
+					group.run(3 * time.Second)
+					leader.start()
+				}
+				if !group.until(3*time.Second, group.hasLeader) {
+					t.Fatalf("seed %d: the group has no leader", seed)
+				}
+				group.mustPropose()
+			}
+		})
+	}
+}

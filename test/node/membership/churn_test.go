@@ -34,6 +34,7 @@ func churn(t *testing.T, roles []cluster.Role) {
 	for _, step := range rng.Perm(tier.Size(12, 60)) {
 		rebuilt(c, len(roles))
 		c.AwaitInSync(len(roles))
+		commitKnown(c)
 
 		target := c.Nodes[rng.IntN(len(c.Nodes))]
 		action := []string{"rebuild", "replace", "kill", "isolate", "move", "standby"}[step%6]
@@ -87,6 +88,24 @@ func rebuild(c *nodetest.Cluster, rng *rand.Rand, n *nodetest.Node) {
 		c.Start(victim)
 	}
 	rebuilt(c, 3)
+}
+
+// commitKnown waits until all nodes know of what the leader has committed so far. A replica's
+// promotion protects against the loss of the leader only then, which is up to a tick after the
+// leader has reported it.
+func commitKnown(c *nodetest.Cluster) {
+	c.T.Helper()
+	_, leaders, err := c.View(c.Leader())
+	if err != nil {
+		c.T.Fatal(err)
+	}
+
+	for _, n := range c.Nodes {
+		nodetest.Await(c.T, func() bool {
+			_, own, err := c.View(n)
+			return err == nil && own.Raft.Applied >= leaders.Raft.Commit
+		}, func() string { return "node " + n.Name + " has not applied the leader's log" })
+	}
 }
 
 // gone waits until a node is no longer a member.
