@@ -439,6 +439,12 @@ type VolumeStatus struct {
 	Probes []Answer `json:"answers,omitempty"`
 	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
+	// Former lists the nodes that are no longer members, but still have their copies and perhaps
+	// their votes. It leaves out a node that has been replaced, which can never return.
+	Former []string `json:"former_members,omitempty"`
+	// Voting is the newest configuration of the Raft group that a responding node has. It is empty
+	// for a volume of a failover group, and if only nodes of older releases respond.
+	Voting Voting `json:"voting,omitzero"`
 	// Changing is set during a membership change, when both the old and the new members must agree.
 	Changing bool            `json:"changing,omitempty"`
 	Copies   int             `json:"copies"` // configured number
@@ -496,6 +502,17 @@ type VolumeStatus struct {
 	Forecast *Forecast `json:"forecast,omitzero"`
 }
 
+// Voting says which nodes elect a volume's leader. They differ from its members until a new copy
+// has caught up, and has taken the place of the old one.
+type Voting struct {
+	Voters []string `json:"voters"`
+	// Outgoing lists the previous voters while a decision needs a majority of them too (Raft paper,
+	// section 6).
+	Outgoing []string `json:"outgoing,omitempty"`
+	// Index is the position of this configuration in the volume's log.
+	Index uint64 `json:"index"`
+}
+
 // RaftStatus holds details of the reporting node's replication, for diagnosis.
 type RaftStatus struct {
 	Commit  uint64 `json:"commit_index"`
@@ -508,6 +525,12 @@ type RaftStatus struct {
 	// machine.
 	MissedTicks uint64    `json:"missed_ticks"`
 	Log         LogStatus `json:"log"`
+}
+
+// ReplicaNodes returns the members and the former members. While the volume has no leader, any of
+// them may have its latest data, or a vote that it needs.
+func (v *VolumeStatus) ReplicaNodes() []string {
+	return slices.Concat(v.Members, v.Former)
 }
 
 // FaultAt returns the fault of the given kind of the replica on a node, or nil.

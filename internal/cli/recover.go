@@ -191,16 +191,17 @@ func (o *options) noCopyLeft(cmd *cobra.Command, plan *api.Recovery) error {
 			continue
 		}
 
+		holders := volume.ReplicaNodes()
 		kept := "the copies of volume " + name + " are on "
-		if len(volume.Members) == 1 {
+		if len(holders) == 1 {
 			kept = "the only copy of volume " + name + " is on "
 		}
-		where = append(where, kept+api.List(volume.Members))
-		nodesToStart = append(nodesToStart, volume.Members...)
+		where = append(where, kept+api.List(holders))
+		nodesToStart = append(nodesToStart, holders...)
 
 		for i := range status.Nodes {
 			remedy := status.Nodes[i].DiskRemedy(name, volume.DiskOn(status.Nodes[i].Name))
-			if remedy != "" && slices.Contains(volume.Members, status.Nodes[i].Name) {
+			if remedy != "" && slices.Contains(holders, status.Nodes[i].Name) {
 				where = append(where, remedy)
 			}
 		}

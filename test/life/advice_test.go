@@ -127,11 +127,32 @@ func (a *advisor) follow(status *api.Status, alert *api.Alert) {
 		}
 	}
 
+	if advisesRecovery(alert) && a.mayRecover(alert.Volume) {
+		a.runCommand([]string{"holdfast", "recover", alert.Volume}, nil /* on */)
+	}
+
 	for _, next := range alert.Steps {
 		if a.holds(next.If, alert, &next, time.Since(a.firstSeen[key])) && len(next.Placeholders) == 0 {
 			a.take(&next)
 		}
 	}
+}
+
+// advisesRecovery reports whether an alert's detail names the last resort for its volume.
+func advisesRecovery(alert *api.Alert) bool {
+	return strings.Contains(alert.Detail, "`holdfast recover "+alert.Volume+"`")
+}
+
+// mayRecover reports whether a volume may have lost its majority permanently. Random stories lose a
+// machine only while the status says OK, so that takes a volume that was placed on that machine
+// afterward, and whose creation has failed.
+func (a *advisor) mayRecover(name string) bool {
+	for _, v := range a.volumes {
+		if v.name == name {
+			return v.recoverable
+		}
+	}
+	return slices.ContainsFunc(a.machines, func(m *machine) bool { return m.lost })
 }
 
 // holds reports whether the condition of a step is true. lasted is the age of its alert.

@@ -325,7 +325,11 @@ func loseMachine(t *turn) {
 	}
 
 	t.followAdvice()
-	m := t.someNode()
+	t.burn(t.someNode())
+}
+
+// burn destroys a machine.
+func (t *turn) burn(m *machine) {
 	t.say("# node %s burns down", m.Name)
 	t.powerOff(m)
 	m.lost = true

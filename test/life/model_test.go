@@ -97,6 +97,8 @@ type volume struct {
 
 	// triedJob means that a command has tried to add a backup job.
 	triedJob bool
+	// recoverable means that a scenario has destroyed most of its copies.
+	recoverable bool
 
 	// users counts the running steps that use the volume, and owned is set if one has it for
 	// itself.

@@ -559,3 +559,85 @@ func pulledCable(t *turn) {
 	t.sleep(3 * time.Second)
 	t.measureFailover()
 }
+
+// While a volume's members change, the new copy has no vote, and the old one may have the latest
+// data. The status must see that the majority is lost, and no lost node may be replaced before the
+// administrator has accepted that loss.
+func TestMajorityLostDuringMove(t *testing.T) {
+	tests := []struct {
+		name   string
+		layout layout
+		// lose takes the majority from a volume, and returns that volume's name.
+		lose func(*turn) string
+	}{
+		{"creation", threeWithDrives, createWithoutMajority},
+		{"rebuild", fiveNodes, loseSecondDuringRebuild},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			do := func(t *turn) {
+				name := test.lose(t)
+				t.sleep(2 * time.Minute) // until the nodes count as lost
+
+				status, err := t.status(t.someDataNode())
+				t.site.Must(err)
+				for _, m := range t.machines {
+					if m.lost && t.on(t.someDataNode(), "node", "replace", m.Name).ok {
+						t.fail(ruleData, "node %s can be replaced, although volume %s needs it", m.Name, name)
+					}
+				}
+
+				if warnings := strings.Join(status.Warnings(), "\n"); strings.Contains(warnings, "node replace") {
+					t.fail(ruleAdvice, "the status advises to replace a node that %s needs:\n%s", name, warnings)
+				}
+				advises := func(alert api.Alert) bool { return alert.Volume == name && advisesRecovery(&alert) }
+				if !slices.ContainsFunc(status.Alerts, advises) {
+					t.fail(ruleAdvice, "the status names no way out for %s: %q", name, status.Warnings())
+				}
+			}
+			if result := tell(t, script(test.layout, action{do: do})); result.rule != "" {
+				t.Errorf("\n%v", result)
+			}
+		})
+	}
+}
+
+// createWithoutMajority creates a volume while one node is lost and another lacks the disk. The
+// latter becomes a member only later.
+func createWithoutMajority(t *turn) string {
+	lost, diskless := t.machines[0], t.machines[2]
+	t.site.Must(t.bays[diskless.Node][1].drive.Unmount())
+	t.disturb(diskless, 0)
+	t.sleep(10 * time.Second) // until the node has reported that
+	t.burn(lost)
+
+	if t.createVolumeOn(smallDisk) != nil {
+		t.fail(ruleTruth, "a volume without a majority was reported as ready")
+	}
+	t.repairDrives(diskless)
+	return "v2"
+}
+
+// loseSecondDuringRebuild loses one copy of a volume, and another before the first has been
+// replaced.
+func loseSecondDuringRebuild(t *turn) string {
+	v := t.volumes[0]
+	status, err := t.status(t.someDataNode())
+	t.site.Must(err)
+	members := status.Volume(v.name).Members
+	first, second, survivor := t.machineNamed(members[0]), t.machineNamed(members[1]), members[2]
+	spare := t.someMachine(func(m *machine) bool { return !slices.Contains(members, m.Name) })
+
+	t.burn(first)
+	t.sleep(10 * time.Second)
+	t.hang(spare) // so that its copy does not begin
+	t.on(second, "volume", "set", v.name, "--nodes", strings.Join([]string{second.Name, survivor, spare.Name}, ","))
+	t.burn(second)
+	spare.SystemDisk.Release()
+
+	// A recovery makes handles stale.
+	v.recoverable = true
+	v.data().files = withoutHandles(v.data().files)
+	return v.name
+}

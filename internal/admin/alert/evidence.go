@@ -105,24 +105,30 @@ func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 		return awaited.Gone()
 	}
 
-	// A member counts as lost if its node is gone, or its copy is corrupt or may lack acknowledged
-	// data. Once half of the members are lost, the rest are no majority.
+	// A replica counts as lost if its node is gone, or it is corrupt or may lack acknowledged data.
 	incomplete := slices.Concat(nodesWithFault(volume, api.FaultRolledBack), nodesWithFault(volume, api.FaultPowerLost))
-	lost := 0
-	for _, name := range volume.Members {
-		node := s.NodeNamed(name)
+	isLost := func(name string) bool {
 		damage := volume.FaultAt(api.FaultDamaged, name)
 		corrupt := damage != nil && damage.Corrupt
+		return s.isGone(name) || slices.Contains(incomplete, name) || corrupt
+	}
 
-		switch {
-		case s.isGone(name) || slices.Contains(incomplete, name) || corrupt:
-			lost++
-		case node != nil && !node.Responds():
+	for _, name := range volume.ReplicaNodes() {
+		if node := s.NodeNamed(name); node != nil && !node.Responds() && !isLost(name) {
 			// The node may be about to return with the latest data.
 			return false
 		}
 	}
-	return 2*lost >= len(volume.Members)
+
+	// Once half of the voters are lost, the rest are no majority.
+	halfLost := func(voters []string) bool {
+		left := slices.DeleteFunc(slices.Clone(voters), isLost)
+		return len(voters) > 0 && 2*len(left) <= len(voters)
+	}
+	if len(volume.Voting.Voters) == 0 {
+		return halfLost(volume.Members)
+	}
+	return halfLost(volume.Voting.Voters) || halfLost(volume.Voting.Outgoing)
 }
 
 // isReceiving reports whether a node is being sent a full copy of a volume.

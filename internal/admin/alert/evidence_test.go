@@ -71,6 +71,9 @@ func adviceCases() map[string]adviceCase {
 	}
 
 	noVolumeLeader := func(s *api.Status) { leaderlessFor(s, 10*time.Second) }
+	voting := func(config api.Voting) change {
+		return func(s *api.Status) { s.Volumes[0].Voting = config }
+	}
 	noClusterLeader := func(s *api.Status) {
 		s.ClusterLeader = ""
 		s.Quorum.Leaderless = 10 * time.Second
@@ -98,6 +101,19 @@ func adviceCases() map[string]adviceCase {
 		"a lost node":            {"node replace c", situation{lost("c")}, notLost},
 		"a volume's majority":    {"recover main", situation{lost("b", "c"), noVolumeLeader}, notLost},
 		"the cluster's majority": {"recover`", situation{lost("b", "c"), noClusterLeader}, notLost},
+		"a majority that lacks a new member": {
+			"recover main",
+			situation{lost("b"), noVolumeLeader, voting(api.Voting{Voters: []string{"a", "b"}})},
+			append(situation{voting(api.Voting{Voters: []string{"a", "b", "c"}})}, notLost...),
+		},
+		"a majority of the outgoing voters": {
+			"recover main",
+			situation{
+				lost("b"), noVolumeLeader,
+				voting(api.Voting{Voters: []string{"a", "b", "c"}, Outgoing: []string{"a", "b"}}),
+			},
+			notLost,
+		},
 		"the last node": {
 			"If the other nodes are permanently lost",
 			situation{lost("b", "c", "w"), noVolumeLeader, noClusterLeader}, notLost,

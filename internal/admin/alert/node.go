@@ -149,10 +149,10 @@ func nodeIsolated(status *view, found func(finding)) {
 	found(alert)
 }
 
-// holdsUnserved reports whether a node is a member of a volume that is not being served.
+// holdsUnserved reports whether a node has a replica of a volume that is not being served.
 func holdsUnserved(status *view, node string) bool {
 	return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool {
-		return isUnserved(&v) && slices.Contains(v.Members, node)
+		return isUnserved(&v) && slices.Contains(v.ReplicaNodes(), node)
 	})
 }
 

@@ -102,18 +102,19 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 
 // startMembersRemedy returns the remedy for a volume that has too few nodes.
 func (s *view) startMembersRemedy(volume *api.VolumeStatus) remedy {
-	if silent := s.silentAmong(volume.Members); len(silent) > 0 {
+	nodes := volume.ReplicaNodes()
+	if silent := s.silentAmong(nodes); len(silent) > 0 {
 		return s.startRemedy(silent)
 	}
-	if remedy, failed := s.failedDiskRemedy(volume, volume.Members...); failed {
+	if remedy, failed := s.failedDiskRemedy(volume, nodes...); failed {
 		return remedy
 	}
-	if len(volume.Members) == 1 {
-		return checkDisk("Check the disk and the log of node "+volume.Members[0], volume.Members[0])
+	if len(nodes) == 1 {
+		return checkDisk("Check the disk and the log of node "+nodes[0], nodes[0])
 	}
 	return join(
-		start("Check that "+api.List(volume.Members)+" are up", volume.Members...),
-		checkNetwork(" and can reach each other", volume.Members...),
+		start("Check that "+api.List(nodes)+" are up", nodes...),
+		checkNetwork(" and can reach each other", nodes...),
 	)
 }
 
@@ -123,7 +124,7 @@ func (s *view) unreachableCopies(volume *api.VolumeStatus) []string {
 	var away []string
 	for i := range s.Nodes {
 		node := &s.Nodes[i]
-		if isWitness(node) || !slices.Contains(volume.Members, node.Name) {
+		if isWitness(node) || !slices.Contains(volume.ReplicaNodes(), node.Name) {
 			continue
 		}
 		if node.State != api.NodeSilent {

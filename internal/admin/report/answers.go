@@ -125,6 +125,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	lost := volume.LostFiles
 	waits := volume.LongWaits
 	unservedFor := volume.UnservedFor
+	voting := volume.Voting
 
 	for _, answer := range a.Nodes {
 		i := slices.IndexFunc(answer.Volumes, func(v api.VolumeStatus) bool { return v.ID == volume.ID })
@@ -138,6 +139,9 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		scrubs = append(scrubs, other.Scrubs...)
 		lost = mergeLostFiles(lost, other.LostFiles)
 		waits = mergeWaits(waits, other.LongWaits)
+		if len(voting.Voters) == 0 || other.Voting.Index > voting.Index {
+			voting = other.Voting
+		}
 
 		// The node that saw the volume served last knows best how long the outage is. 0 means that
 		// a node knows of none.
@@ -166,6 +170,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	volume.Scrubs = scrubs
 	volume.LostFiles = lost
 	volume.LongWaits = waits
+	volume.Voting = voting
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 }
 

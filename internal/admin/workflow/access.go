@@ -257,7 +257,7 @@ func dependentVolumes(status *api.Status, node string) []string {
 	for _, volume := range status.Volumes {
 		// The members of a volume on a failover group's storage have no replicas of their own.
 		onGroupStorage := volume.Group != ""
-		if onGroupStorage || !slices.Contains(volume.Members, node) {
+		if onGroupStorage || !slices.Contains(volume.ReplicaNodes(), node) {
 			continue
 		}
 
@@ -282,7 +282,7 @@ func replaceRefusal(status *api.Status, node string, dependents []string) error 
 		for i := range status.Nodes {
 			other := &status.Nodes[i]
 			remedy := other.DiskRemedy(name, volume.DiskOn(other.Name))
-			if remedy != "" && other.Name != node && slices.Contains(volume.Members, other.Name) {
+			if remedy != "" && other.Name != node && slices.Contains(volume.ReplicaNodes(), other.Name) {
 				remedies = append(remedies, remedy)
 			}
 		}

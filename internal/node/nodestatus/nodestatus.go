@@ -305,6 +305,12 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 	for _, node := range backing.Of(&vol.Spec).Members(state, vol) {
 		status.Members = append(status.Members, state.NodeName(node))
 	}
+	for _, node := range vol.Former {
+		if !state.IsRevoked(node, "" /* serial */) {
+			status.Former = append(status.Former, state.NodeName(node))
+		}
+	}
+
 	for _, unmet := range state.UnmetSettings(vol) {
 		fault := api.Fault{Kind: api.FaultNotInEffect, Setting: unmet.Setting, Detail: unmet.Why}
 		if unmet.Command != nil {
@@ -337,6 +343,10 @@ func (c *Collector) describeMember(
 	if !isCopy {
 		status.Role = "witness"
 		return
+	}
+
+	if status.Group == "" {
+		status.Voting = votingOf(state, &raft)
 	}
 
 	server.Describe(status, state, vol, &raft)
@@ -375,6 +385,18 @@ func (c *Collector) describeEncryption(status *api.VolumeStatus, state *cluster.
 			})
 		}
 	}
+}
+
+// votingOf returns the configuration of a volume's Raft group, as one replica has it.
+func votingOf(state *cluster.State, raft *core.Status) api.Voting {
+	voting := api.Voting{Index: raft.ConfIndex}
+	for _, member := range raft.Voters {
+		voting.Voters = append(voting.Voters, state.NodeName(member.Node()))
+	}
+	for _, member := range raft.Outgoing {
+		voting.Outgoing = append(voting.Outgoing, state.NodeName(member.Node()))
+	}
+	return voting
 }
 
 // markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.

@@ -95,7 +95,7 @@ func (p *plan) continueVolumes(only string) {
 		p.choose(best)
 
 		for _, node := range p.status.Nodes {
-			if slices.Contains(volume.Members, node.ID) {
+			if slices.Contains(volume.ReplicaNodes(), node.ID) {
 				p.checkStopped(&node)
 			}
 		}
@@ -234,7 +234,7 @@ func (p *plan) checkDisks(volume *cluster.Volume) {
 
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
-		if !slices.Contains(volume.Members, node.ID) || p.hasUsableCopy(node, volume) {
+		if !slices.Contains(volume.ReplicaNodes(), node.ID) || p.hasUsableCopy(node, volume) {
 			continue
 		}
 		if remedy := node.DiskRemedy(volume.Spec.Name, volume.DiskOn(node.ID)); remedy != "" {
