@@ -440,7 +440,7 @@ type VolumeStatus struct {
 	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
 	// Former lists the nodes that are no longer members, but still have their copies and perhaps
-	// their votes. It leaves out a node that has been replaced, which can never return.
+	// their votes.
 	Former []string `json:"former_members,omitempty"`
 	// Voting is the newest configuration of the Raft group that a responding node has. It is empty
 	// for a volume of a failover group, and if only nodes of older releases respond.
@@ -531,6 +531,15 @@ type RaftStatus struct {
 // them may have its latest data, or a vote that it needs.
 func (v *VolumeStatus) ReplicaNodes() []string {
 	return slices.Concat(v.Members, v.Former)
+}
+
+// MayVote reports whether a node has a vote in the volume's Raft group. If Voting is empty, that is
+// assumed of all ReplicaNodes.
+func (v *VolumeStatus) MayVote(node string) bool {
+	if len(v.Voting.Voters) == 0 {
+		return slices.Contains(v.ReplicaNodes(), node)
+	}
+	return slices.Contains(v.Voting.Voters, node) || slices.Contains(v.Voting.Outgoing, node)
 }
 
 // FaultAt returns the fault of the given kind of the replica on a node, or nil.

@@ -100,10 +100,6 @@ func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 	if electing {
 		return false
 	}
-	// A volume that waits for the only node with its latest data depends on that node alone.
-	if awaited := awaitedDataNode(s, volume); awaited != nil {
-		return awaited.Gone()
-	}
 
 	// A replica counts as lost if its node is gone, or it is corrupt or may lack acknowledged data.
 	incomplete := slices.Concat(nodesWithFault(volume, api.FaultRolledBack), nodesWithFault(volume, api.FaultPowerLost))
@@ -118,6 +114,11 @@ func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 			// The node may be about to return with the latest data.
 			return false
 		}
+	}
+
+	// A volume that waits for the only node with its latest data depends on that node alone.
+	if awaited := awaitedDataNode(s, volume); awaited != nil {
+		return awaited.Gone()
 	}
 
 	// Once half of the voters are lost, the rest are no majority.

@@ -74,6 +74,11 @@ func adviceCases() map[string]adviceCase {
 	voting := func(config api.Voting) change {
 		return func(s *api.Status) { s.Volumes[0].Voting = config }
 	}
+	movingFromB := func(s *api.Status) {
+		s.Volumes[0].Members = []string{"a", "c", "w"}
+		s.Volumes[0].Former = []string{"b"}
+		s.Volumes[0].Voting.Voters = []string{"a", "b", "w"}
+	}
 	noClusterLeader := func(s *api.Status) {
 		s.ClusterLeader = ""
 		s.Quorum.Leaderless = 10 * time.Second
@@ -113,6 +118,11 @@ func adviceCases() map[string]adviceCase {
 				voting(api.Voting{Voters: []string{"a", "b", "c"}, Outgoing: []string{"a", "b"}}),
 			},
 			notLost,
+		},
+		"a former member with the latest data": {
+			"recover main",
+			situation{lost("b", "c"), noVolumeLeader, movingFromB},
+			situation{func(s *api.Status) { s.Nodes[1].AbsentFor = 20 * time.Second }}, // only c is gone
 		},
 		"the last node": {
 			"If the other nodes are permanently lost",

@@ -172,13 +172,14 @@ var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found fu
 func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 	var awaited *api.NodeStatus
 	hasWitness := false
-	away := 0
+	var voters, away int
 	for i := range status.Nodes {
 		node := &status.Nodes[i]
-		if !slices.Contains(volume.Members, node.Name) {
+		if !volume.MayVote(node.Name) {
 			continue
 		}
 
+		voters++
 		if isWitness(node) {
 			hasWitness = true
 		}
@@ -190,7 +191,7 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 		}
 	}
 
-	majorityUp := 2*away < len(volume.Members)
+	majorityUp := 2*away < voters
 	if !hasWitness || !majorityUp {
 		return nil
 	}

@@ -49,6 +49,9 @@ type Volume struct {
 	Servers []netip.AddrPort `json:"servers"`
 	// Voters lists the nodes of which it needs a majority.
 	Voters []string `json:"voters"`
+	// Moving means that Voters has both the old and the new members, so that any of them may be
+	// needed.
+	Moving bool `json:"moving,omitzero"`
 }
 
 // View is what a node knows about a shutdown.
@@ -80,13 +83,20 @@ func (v *View) neededBy(elapsed time.Duration) string {
 
 // survives reports whether a volume can do without this node once the shutdowns are over.
 func (v *View) survives(volume Volume) bool {
+	if !slices.Contains(volume.Voters, v.Self.Node) {
+		return true
+	}
+	if volume.Moving {
+		return false
+	}
+
 	staying := 0
 	for _, other := range v.Others {
 		if !other.ShuttingDown && slices.Contains(volume.Voters, other.Node) {
 			staying++
 		}
 	}
-	return 2*staying > len(volume.Voters) || !slices.Contains(volume.Voters, v.Self.Node)
+	return 2*staying > len(volume.Voters)
 }
 
 // Mount is an NFS mount of a volume.

@@ -160,3 +160,18 @@ files:/data /mnt/my\040data nfs4 rw,clientaddr=10.0.0.11,addr=10.0.0.50 0 0
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+// During a move, the nodes that stay may be a majority of the listed ones, and yet lack the votes.
+func TestNodeIsNeededDuringMove(t *testing.T) {
+	mounter := Machine{Node: "b", ShuttingDown: true, Mounts: []string{"main"}}
+	for _, moving := range []bool{false, true} {
+		view := View{
+			Self:    Machine{Node: "a", ShuttingDown: true},
+			Others:  []Machine{mounter, {Node: "c"}, {Node: "d"}, {Node: "e"}},
+			Volumes: []Volume{{Name: "main", Voters: []string{"a", "b", "c", "d", "e"}, Moving: moving}},
+		}
+		if needed := view.neededBy(0) == "b"; needed != moving {
+			t.Errorf("moving is %t, and the node is needed: %t", moving, needed)
+		}
+	}
+}

@@ -275,7 +275,7 @@ func replaceRefusal(status *api.Status, node string, dependents []string) error 
 	var remedies, onlyCopies []string
 	for _, name := range dependents {
 		volume := status.Volume(name)
-		if len(volume.Members) == 1 {
+		if len(volume.ReplicaNodes()) == 1 {
 			onlyCopies = append(onlyCopies, name)
 		}
 

@@ -26,6 +26,16 @@ func TestReplaceRefusalRemedy(t *testing.T) {
 	}
 }
 
+// A volume that is shrinking to one copy has two until it is done, so it must not be deleted.
+func TestReplaceRefusalDuringMove(t *testing.T) {
+	status := &api.Status{Volumes: []api.VolumeStatus{{Name: "img", Members: []string{"a"}, Former: []string{"b"}}}}
+
+	got := replaceRefusal(status, "b", dependentVolumes(status, "b")).Error()
+	if !strings.Contains(got, "newest data of img") || strings.Contains(got, "delete") {
+		t.Errorf("got %q, want a recovery of img and no deletion", got)
+	}
+}
+
 func TestLockWarningAllowsForLocalNodes(t *testing.T) {
 	state := &cluster.State{
 		Nodes:        []cluster.Node{{Name: "a"}, {Name: "b"}},

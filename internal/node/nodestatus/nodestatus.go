@@ -306,9 +306,7 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 		status.Members = append(status.Members, state.NodeName(node))
 	}
 	for _, node := range vol.Former {
-		if !state.IsRevoked(node, "" /* serial */) {
-			status.Former = append(status.Former, state.NodeName(node))
-		}
+		status.Former = append(status.Former, state.NodeName(node))
 	}
 
 	for _, unmet := range state.UnmetSettings(vol) {
@@ -345,7 +343,9 @@ func (c *Collector) describeMember(
 		return
 	}
 
-	if status.Group == "" {
+	// A new replica has only the group's first configuration until the leader has reached it.
+	joining := raft.ConfIndex == 0 && !slices.Contains(raft.Voters, raft.ID)
+	if status.Group == "" && !joining {
 		status.Voting = votingOf(state, &raft)
 	}
 

@@ -82,7 +82,8 @@ func (p *plan) continueVolumes(only string) {
 		if !selected || !backing.Of(&volume.Spec).Replicated() {
 			continue
 		}
-		if status := p.status.Volume(name); status == nil || report.IsServed(status) {
+		live := p.status.Volume(name)
+		if live == nil || report.IsServed(live) {
 			continue
 		}
 
@@ -100,7 +101,7 @@ func (p *plan) continueVolumes(only string) {
 			}
 		}
 		p.checkDisks(volume)
-		if p.healthyMembers(volume) == len(volume.Members) {
+		if p.allHealthy(volume, live) {
 			p.addObjection("all nodes of volume %s are up and have their copies, "+
 				"so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
@@ -139,22 +140,22 @@ func (p *plan) continueAfterRollback(name string, leaderless bool) error {
 	return nil
 }
 
-// healthyMembers counts the members of a volume that are up and either have a usable replica or are
-// witnesses.
-func (p *plan) healthyMembers(volume *cluster.Volume) int {
-	count := 0
-	for i := range p.status.Nodes {
-		node := &p.status.Nodes[i]
-		up := node.State == api.NodeAnswers || node.State == api.NodeSelf
-		if !up || !slices.Contains(volume.Members, node.ID) {
+// allHealthy reports whether the members of a volume, and the former ones that still vote, are up
+// and either have a usable replica or are witnesses. live is the volume's status.
+func (p *plan) allHealthy(volume *cluster.Volume, live *api.VolumeStatus) bool {
+	for _, number := range volume.ReplicaNodes() {
+		name := p.state.NodeName(number)
+		if slices.Contains(volume.Former, number) && !live.MayVote(name) {
 			continue
 		}
 
-		if p.hasUsableCopy(node, volume) || durable.IsWitness(node.ID) {
-			count++
+		node := p.status.NodeNamed(name)
+		up := node != nil && (node.State == api.NodeAnswers || node.State == api.NodeSelf)
+		if !up || !(p.hasUsableCopy(node, volume) || durable.IsWitness(number)) {
+			return false
 		}
 	}
-	return count
+	return true
 }
 
 // continueAlone plans to abandon all other nodes. Each volume continues from this node's replica,

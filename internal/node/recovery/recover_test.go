@@ -131,6 +131,12 @@ func TestRecover(t *testing.T) {
 			w.status.Nodes[node-1].Disks = []api.DiskStatus{{Fast: &api.FastStatus{Path: "/srv/ssd", Failed: true}}}
 		}
 	}
+	leavingC := func(voters ...string) func(*world) {
+		return func(w *world) {
+			w.state.Volumes[0].Group = cluster.Group{Members: []uint64{1}, Former: []uint64{3}}
+			w.status.Volumes[0].Voting.Voters = voters
+		}
+	}
 	type setup []func(*world)
 
 	for _, tt := range []struct {
@@ -341,6 +347,24 @@ func TestRecover(t *testing.T) {
 			setup:   setup{led, newer, copyAt(3, api.LastCopy{})},
 			request: execute,
 			refusal: "should continue automatically",
+		},
+		{
+			name:    "a former member that votes is lost",
+			setup:   setup{led, leavingC("a", "c")},
+			request: execute,
+			change:  "on 1: [5], whole []",
+		},
+		{
+			name:    "a former member that no longer votes is lost",
+			setup:   setup{led, leavingC("a")},
+			request: execute,
+			refusal: "should continue automatically",
+		},
+		{
+			name:    "a former member lacks its disk",
+			setup:   setup{led, leavingC("a", "c"), copyAt(3, api.LastCopy{Problem: "gone"}), lacksFastPart(3)},
+			request: execute,
+			refusal: "/srv/ssd",
 		},
 		{
 			name:    "another volume is named",

@@ -50,11 +50,12 @@ func (v *Viewer) View(ctx context.Context, announce bool) (shutdown.View, error)
 	hosts := nodeHosts(ctx, state)
 	view := shutdown.View{Self: shutdown.Machine{Node: v.cfg.Name, ShuttingDown: v.shuttingDown.Load()}}
 	for i := range state.Volumes {
-		spec := &state.Volumes[i].Spec
-		volume := shutdown.Volume{Name: spec.Name, Servers: serversOf(spec, hosts)}
+		recorded := &state.Volumes[i]
+		spec := &recorded.Spec
+		volume := shutdown.Volume{Name: spec.Name, Servers: serversOf(spec, hosts), Moving: len(recorded.Former) > 0}
 		for _, node := range state.Nodes {
 			// A failover group runs while the cluster has its majority.
-			if spec.Group != "" || slices.Contains(state.Volumes[i].Members, node.Number) {
+			if spec.Group != "" || slices.Contains(recorded.ReplicaNodes(), node.Number) {
 				volume.Voters = append(volume.Voters, node.Name)
 			}
 		}
