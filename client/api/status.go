@@ -443,7 +443,7 @@ type VolumeStatus struct {
 	// their votes.
 	Former []string `json:"former_members,omitempty"`
 	// Voting is the newest configuration of the Raft group that a responding node has. It is empty
-	// for a volume of a failover group, and if only nodes of older releases respond.
+	// for a volume of a failover group, and if those nodes are out of date or run older releases.
 	Voting Voting `json:"voting,omitzero"`
 	// Changing is set during a membership change, when both the old and the new members must agree.
 	Changing bool            `json:"changing,omitempty"`

@@ -70,6 +70,7 @@ import (
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/node/shutdownview"
 	"holdfast/internal/node/vault"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -636,6 +637,7 @@ func (n *Node) assembleAdministration() {
 		State: n.state,
 		Peers: n.peers,
 		Pace:  n.pace,
+		Raft:  n.raftStatus,
 	})
 	n.page = page.New(page.Config{
 		Identity:    n.id,
@@ -906,6 +908,14 @@ func (n *Node) raftMembers() map[uint32]pair.Member {
 		all[id] = member.Raft()
 	}
 	return all
+}
+
+// raftStatus describes this node's replica of a volume, or returns the zero value if none is open.
+func (n *Node) raftStatus(group uint32) core.Status {
+	if member := n.replicas.Members()[group]; member != nil {
+		return member.Raft().Status()
+	}
+	return core.Status{}
 }
 
 // handOver transfers the leadership of every group that this node leads.

@@ -293,3 +293,23 @@ func alertLiterals(t *testing.T) []string {
 	}
 	return texts
 }
+
+// While a lost node is being replaced it still has its vote, but the remedy for an unmounted disk
+// is to mount it.
+func TestUnmountedDiskDuringReplacement(t *testing.T) {
+	advice := situation{func(s *api.Status) {
+		silence(s, "b")
+		leaderlessFor(s, 10*time.Second)
+		s.Nodes[0].Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: "a", Setting: "big"}}
+
+		volume := &s.Volumes[0]
+		volume.Disk = "big"
+		volume.Members = []string{"a", "c", "w"}
+		volume.Former = []string{"b"}
+		volume.Voting.Voters = []string{"a", "b", "w"}
+	}}.advice()
+
+	if !strings.Contains(advice, "Bring back disk big of node a") || strings.Contains(advice, "recover main") {
+		t.Errorf("want the disk back, and no recovery, got:\n%s", advice)
+	}
+}

@@ -103,12 +103,17 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 // startMembersRemedy returns the remedy for a volume that has too few nodes.
 func (s *view) startMembersRemedy(volume *api.VolumeStatus) remedy {
 	nodes := volume.ReplicaNodes()
-	if silent := s.silentAmong(nodes); len(silent) > 0 {
+	silent := s.silentAmong(nodes)
+
+	// A former member may have been replaced because it is lost, so it is the last hope.
+	diskRemedy, failed := s.failedDiskRemedy(volume, nodes...)
+	if failed && len(s.silentAmong(volume.Members)) == 0 {
+		return diskRemedy
+	}
+	if len(silent) > 0 {
 		return s.startRemedy(silent)
 	}
-	if remedy, failed := s.failedDiskRemedy(volume, nodes...); failed {
-		return remedy
-	}
+
 	if len(nodes) == 1 {
 		return checkDisk("Check the disk and the log of node "+nodes[0], nodes[0])
 	}
@@ -188,6 +193,8 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 			if node.Role == string(cluster.RoleData) {
 				awaited = node
 			}
+		} else if _, failed := status.failedDiskRemedy(volume, node.Name); failed {
+			away++
 		}
 	}
 

@@ -170,8 +170,20 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	volume.Scrubs = scrubs
 	volume.LostFiles = lost
 	volume.LongWaits = waits
-	volume.Voting = voting
+	volume.Voting = currentVoting(volume, voting)
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
+}
+
+// currentVoting returns voting, or nothing if it names a node that has since left the volume. It
+// then comes from a replica that has missed a move.
+func currentVoting(volume *api.VolumeStatus, voting api.Voting) api.Voting {
+	nodes := volume.ReplicaNodes()
+	for _, voter := range slices.Concat(voting.Voters, voting.Outgoing) {
+		if !slices.Contains(nodes, voter) {
+			return api.Voting{}
+		}
+	}
+	return voting
 }
 
 // adoptLeadersView overwrites volume with other, another node's view of the same volume, if that

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +41,29 @@ func TestFollowersApart(t *testing.T) {
 		if got := s.Volumes[0].Safety; got != tt.want || told != (got == api.SafetyNone) {
 			t.Errorf("members %s, cut for %v: got %s and %q; want %s, and a warning about node a: %v",
 				tt.members, tt.lasts, got, s.Warnings(), tt.want, tt.want == api.SafetyNone)
+		}
+	}
+}
+
+func TestMergeVoting(t *testing.T) {
+	first := api.Voting{Voters: []string{"a", "b", "x"}}
+	moved := api.Voting{Voters: []string{"a", "b", "c"}, Index: 7}
+
+	tests := []struct {
+		name             string
+		own, other, want api.Voting
+	}{
+		{"the other node is ahead", first, moved, moved},
+		{"this node is ahead", moved, first, moved},
+		{"this node has no replica", api.Voting{}, moved, moved},
+		{"both have missed a move", first, first, api.Voting{}},
+	}
+	for _, test := range tests {
+		volume := api.VolumeStatus{Members: []string{"a", "b", "c"}, Voting: test.own}
+		answers := Answers{Nodes: map[uint64]api.Status{2: {Volumes: []api.VolumeStatus{{Voting: test.other}}}}}
+		answers.mergeVolume(&api.Status{}, &volume)
+		if !slices.Equal(volume.Voting.Voters, test.want.Voters) {
+			t.Errorf("%s: the voters are %q, want %q", test.name, volume.Voting.Voters, test.want.Voters)
 		}
 	}
 }

@@ -49,9 +49,8 @@ type Volume struct {
 	Servers []netip.AddrPort `json:"servers"`
 	// Voters lists the nodes of which it needs a majority.
 	Voters []string `json:"voters"`
-	// Moving means that Voters has both the old and the new members, so that any of them may be
-	// needed.
-	Moving bool `json:"moving,omitzero"`
+	// Joint means that Voters has both the old and the new voters, any of which may be needed.
+	Joint bool `json:"joint,omitzero"`
 }
 
 // View is what a node knows about a shutdown.
@@ -86,7 +85,7 @@ func (v *View) survives(volume Volume) bool {
 	if !slices.Contains(volume.Voters, v.Self.Node) {
 		return true
 	}
-	if volume.Moving {
+	if volume.Joint {
 		return false
 	}
 

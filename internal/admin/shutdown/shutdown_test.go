@@ -161,17 +161,17 @@ files:/data /mnt/my\040data nfs4 rw,clientaddr=10.0.0.11,addr=10.0.0.50 0 0
 	}
 }
 
-// During a move, the nodes that stay may be a majority of the listed ones, and yet lack the votes.
-func TestNodeIsNeededDuringMove(t *testing.T) {
+// While the voters change, a majority of all of them may be no majority of the old ones.
+func TestNodeIsNeededInJointConsensus(t *testing.T) {
 	mounter := Machine{Node: "b", ShuttingDown: true, Mounts: []string{"main"}}
-	for _, moving := range []bool{false, true} {
+	for _, joint := range []bool{false, true} {
 		view := View{
 			Self:    Machine{Node: "a", ShuttingDown: true},
 			Others:  []Machine{mounter, {Node: "c"}, {Node: "d"}, {Node: "e"}},
-			Volumes: []Volume{{Name: "main", Voters: []string{"a", "b", "c", "d", "e"}, Moving: moving}},
+			Volumes: []Volume{{Name: "main", Voters: []string{"a", "b", "c", "d", "e"}, Joint: joint}},
 		}
-		if needed := view.neededBy(0) == "b"; needed != moving {
-			t.Errorf("moving is %t, and the node is needed: %t", moving, needed)
+		if needed := view.neededBy(0) == "b"; needed != joint {
+			t.Errorf("joint is %t, and the node is needed: %t", joint, needed)
 		}
 	}
 }

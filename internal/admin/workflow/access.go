@@ -263,20 +263,31 @@ func dependentVolumes(status *api.Status, node string) []string {
 
 		// A volume without a leader may be waiting for this node's data.
 		hasOnlyCopy := volume.OneCopy && volume.Leader == node
-		if volume.Leader == "" || hasOnlyCopy {
+		if volume.Leader == "" || hasOnlyCopy || leaderIsFetching(&volume) {
 			names = append(names, volume.Name)
 		}
 	}
 	return names
 }
 
+// leaderIsFetching reports whether a volume is led by a new copy that still lacks file data, which
+// any other node may be the last to have.
+func leaderIsFetching(volume *api.VolumeStatus) bool {
+	return slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
+		return replica.Node == volume.Leader && replica.MissingBytes > 0
+	})
+}
+
 // replaceRefusal explains how to proceed when the given volumes depend on the node to be replaced.
 func replaceRefusal(status *api.Status, node string, dependents []string) error {
-	var remedies, onlyCopies []string
+	var remedies, onlyCopies, fetching []string
 	for _, name := range dependents {
 		volume := status.Volume(name)
 		if len(volume.ReplicaNodes()) == 1 {
 			onlyCopies = append(onlyCopies, name)
+		}
+		if leaderIsFetching(volume) {
+			fetching = append(fetching, name)
 		}
 
 		for i := range status.Nodes {
@@ -296,6 +307,10 @@ func replaceRefusal(status *api.Status, node string, dependents []string) error 
 		return conflict("node %s has the only copy of %s: start it. If its disk is permanently lost, "+
 			"delete each such volume, replace the node, and restore from a backup",
 			node, api.List(onlyCopies))
+	case len(fetching) == len(dependents):
+		return conflict("node %s may be the only node with some files of %s, whose leader has not received them "+
+			"yet: start it, or wait until the leader has all data. If its disk is permanently lost, add --force",
+			node, api.List(fetching))
 	}
 	return conflict("node %s may be the only node with the newest data of %s, which would be lost: "+
 		"start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to "+

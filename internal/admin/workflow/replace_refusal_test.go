@@ -36,6 +36,23 @@ func TestReplaceRefusalDuringMove(t *testing.T) {
 	}
 }
 
+// A new copy can lead before it has all file data, so a served volume may need a node too.
+func TestReplaceRefusalWhileLeaderFetches(t *testing.T) {
+	volume := api.VolumeStatus{
+		Name: "img", Members: []string{"a", "b", "c"}, Leader: "b", Replicas: []api.ReplicaStatus{{Node: "b"}},
+	}
+	status := &api.Status{Volumes: []api.VolumeStatus{volume}}
+	if dependents := dependentVolumes(status, "a"); len(dependents) > 0 {
+		t.Fatalf("%q depend on node a, although the leader has all data", dependents)
+	}
+
+	volume.Replicas[0].MissingBytes = 4096
+	got := replaceRefusal(status, "a", dependentVolumes(status, "a")).Error()
+	if !strings.Contains(got, "some files of img") {
+		t.Errorf("got %q, want a refusal for the files of img", got)
+	}
+}
+
 func TestLockWarningAllowsForLocalNodes(t *testing.T) {
 	state := &cluster.State{
 		Nodes:        []cluster.Node{{Name: "a"}, {Name: "b"}},

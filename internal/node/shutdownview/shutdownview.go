@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/core"
 )
 
 // Config configures a Viewer.
@@ -29,6 +30,8 @@ type Config struct {
 	State func() *cluster.State
 	Peers *peers.Peers
 	Pace  *pace.Meter
+	// Raft returns the status of this node's replica in a Raft group, or zero if none is open.
+	Raft func(group uint32) core.Status
 }
 
 // Viewer answers for one node. It is safe for concurrent use.
@@ -51,14 +54,8 @@ func (v *Viewer) View(ctx context.Context, announce bool) (shutdown.View, error)
 	view := shutdown.View{Self: shutdown.Machine{Node: v.cfg.Name, ShuttingDown: v.shuttingDown.Load()}}
 	for i := range state.Volumes {
 		recorded := &state.Volumes[i]
-		spec := &recorded.Spec
-		volume := shutdown.Volume{Name: spec.Name, Servers: serversOf(spec, hosts), Moving: len(recorded.Former) > 0}
-		for _, node := range state.Nodes {
-			// A failover group runs while the cluster has its majority.
-			if spec.Group != "" || slices.Contains(recorded.ReplicaNodes(), node.Number) {
-				volume.Voters = append(volume.Voters, node.Name)
-			}
-		}
+		volume := shutdown.Volume{Name: recorded.Spec.Name, Servers: serversOf(&recorded.Spec, hosts)}
+		volume.Voters, volume.Joint = votersOf(state, recorded, v.cfg.Raft(recorded.ID))
 		view.Volumes = append(view.Volumes, volume)
 	}
 
@@ -70,6 +67,34 @@ func (v *Viewer) View(ctx context.Context, announce bool) (shutdown.View, error)
 		view.Others = v.otherMachines(ctx, state)
 	}
 	return view, nil
+}
+
+// votersOf names the nodes that vote for a volume, of which raft describes this node's replica.
+// joint means that they are the old and the new voters together.
+func votersOf(state *cluster.State, volume *cluster.Volume, raft core.Status) (names []string, joint bool) {
+	// A failover group runs while the cluster has its majority.
+	if volume.OnGroup() {
+		for _, node := range state.Nodes {
+			names = append(names, node.Name)
+		}
+		return names, false
+	}
+
+	// During a move, only the Raft group knows whether the new members vote yet.
+	var numbers []uint64
+	for _, member := range slices.Concat(raft.Voters, raft.Outgoing) {
+		numbers = append(numbers, member.Node())
+	}
+	if len(numbers) == 0 {
+		numbers = volume.Members
+	}
+
+	for _, node := range state.Nodes {
+		if slices.Contains(numbers, node.Number) {
+			names = append(names, node.Name)
+		}
+	}
+	return names, raft.Joint
 }
 
 // nodeHosts returns the addresses at which this machine is known to reach a node.
