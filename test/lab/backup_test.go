@@ -149,6 +149,7 @@ func TestRecover(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	awaitLastNode(t, last)
 	start := time.Now()
 	t.Log(command(t, last, "recover", "--yes"))
 	logs.checkRolledBack(t, guests[0], start)

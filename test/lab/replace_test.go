@@ -96,18 +96,8 @@ func TestRecoverThroughCrashes(t *testing.T) {
 	mustAll(t, servers.Nodes[1].Process.Kill(), servers.Nodes[2].Process.Kill())
 	servers.Nodes = servers.Nodes[:1]
 
-	// There is nothing to recover until the node has noticed that it has lost its majority.
-	ctx, cancel := context.WithTimeout(t.Context(), longWait)
-	defer cancel()
-	for {
-		plan, err := last.api.Recover(ctx, api.RecoverRequest{})
-		mustAll(t, err)
-		if plan.Survivor != "" {
-			break
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-	_, err := last.api.Recover(ctx, api.RecoverRequest{Do: true})
+	awaitLastNode(t, last)
+	_, err := last.api.Recover(t.Context(), api.RecoverRequest{Do: true})
 	mustAll(t, err)
 
 	// Each process runs a little longer than the one before it.
@@ -125,5 +115,23 @@ func TestRecoverThroughCrashes(t *testing.T) {
 	state, err := last.api.State(t.Context())
 	if err != nil || len(state.Nodes) != 1 || len(state.Volumes) != 1 || len(state.Volumes[0].FormerGroups) != 1 {
 		t.Errorf("state: got %+v, %v, want one node, and one volume with one former group", state, err)
+	}
+}
+
+// awaitLastNode waits until a node takes all others for lost, so that it can recover without them.
+func awaitLastNode(t *testing.T, last *Node) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+
+	for {
+		plan, err := last.api.Recover(ctx, api.RecoverRequest{})
+		mustAll(t, err)
+		if plan.Survivor != "" && len(plan.Objections) == 0 {
+			return
+		}
+
+		t.Logf("not ready to recover: %q", plan.Objections)
+		time.Sleep(5 * time.Second)
 	}
 }

@@ -192,14 +192,19 @@ func (c *Cluster) RebuildCopy(bad *Node) (state *cluster.State) {
 	return state
 }
 
-// MustRecover runs a recovery on a node and returns the result.
+// MustRecover runs a recovery on a node, as soon as the missing nodes count as lost, and returns
+// the result.
 func (c *Cluster) MustRecover(n *Node, request api.RecoverRequest) api.Recovery {
 	c.T.Helper()
 	var plan api.Recovery
 	var err error
 	Await(c.T, func() bool {
 		plan, err = n.API().Recover(c.Context(), request)
-		return err == nil || !strings.Contains(err.Error(), "no node is running")
+		if err == nil {
+			return true
+		}
+		starting := strings.Contains(err.Error(), "no node is running")
+		return !starting && !strings.Contains(err.Error(), "may only be restarting")
 	}, func() string { return fmt.Sprint(err) })
 	if err != nil {
 		c.T.Fatal(err)

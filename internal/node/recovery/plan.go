@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -22,9 +23,12 @@ type plan struct {
 	copies []api.LastCopy
 }
 
-// addObjection records an objection to the recovery.
+// addObjection records an objection to the recovery, once even if several volumes give rise to it.
 func (p *plan) addObjection(format string, args ...any) {
-	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
+	objection := fmt.Sprintf(format, args...)
+	if !slices.Contains(p.Objections, objection) {
+		p.Objections = append(p.Objections, objection)
+	}
 }
 
 // bestCopy returns the best replica to recover a volume from, and this node's replica. Either is
@@ -169,10 +173,13 @@ func (p *plan) continueAlone() {
 			"`holdfast node set --peer NAME=ADDRESS,...` reconnects them without any loss", p.Survivor)
 	}
 
+	if own := p.status.NodeNamed(p.Survivor); own != nil {
+		p.checkPair(own.Faults)
+	}
+
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
 		if node.ID == self {
-			p.checkPair(node.Faults)
 			continue
 		}
 
@@ -211,10 +218,12 @@ func (p *plan) continueAlone() {
 	}
 }
 
-// checkStopped objects to continuing without a node that is running but could not be asked for its
-// replicas, which may be the most recent ones.
+// checkStopped objects to continuing without a node that could not be asked for its replicas, which
+// may be the most recent ones, unless there is evidence that it is lost. The alerts demand the same
+// evidence before they suggest a recovery.
 func (p *plan) checkStopped(node *api.NodeStatus) {
 	switch {
+	case node.Responds() || node.Gone():
 	case node.State == api.NodeOldKeys || node.State == api.NodeNewKeys:
 		p.addObjection("node %s is not lost, but has other keys: see `holdfast node readmit --help`", node.Name)
 	case node.State.Untrusted():
@@ -224,6 +233,12 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 	case node.Slow():
 		p.addObjection(
 			"node %s is still connected, and only slow to respond: check its load and its network, or stop it",
+			node.Name)
+	case node.NewPeer != "" || p.status.StrandedByMove():
+		p.addObjection("node %s does not respond at %s, but addresses have changed: check that this one is right",
+			node.Name, cmp.Or(node.NewPeer, node.Peer))
+	default:
+		p.addObjection("node %s may only be restarting: try again once it has been unreachable for a minute",
 			node.Name)
 	}
 }

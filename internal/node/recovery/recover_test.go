@@ -43,7 +43,8 @@ func newWorld(t *testing.T) *world {
 
 	for i, name := range []string{"a", "b", "c"} {
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
-		w.status.Nodes = append(w.status.Nodes, api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent})
+		w.status.Nodes = append(w.status.Nodes,
+			api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent, AbsentFor: time.Minute})
 	}
 
 	w.state.Volumes = []cluster.Volume{
@@ -137,6 +138,7 @@ func TestRecover(t *testing.T) {
 			w.status.Volumes[0].Voting.Voters = voters
 		}
 	}
+	restartingC := func(w *world) { w.status.Nodes[2].AbsentFor = 20 * time.Second }
 	type setup []func(*world)
 
 	for _, tt := range []struct {
@@ -256,6 +258,32 @@ func TestRecover(t *testing.T) {
 		}}},
 		{name: "a node has just lost power", request: execute, change: alone, setup: setup{func(w *world) {
 			w.elapsed = func(d time.Duration) { w.status.Nodes[1].Connected = d < 3*time.Second }
+		}}},
+		{name: "a node is restarting", setup: setup{restartingC}, request: execute, refusal: "c may only be restarting"},
+		{name: "a node is restarting, forced", setup: setup{restartingC}, request: force, change: alone},
+		{
+			name:    "a member is restarting",
+			setup:   setup{led, restartingC},
+			request: execute,
+			refusal: "c may only be restarting",
+		},
+		{
+			name:    "a former member that votes is restarting",
+			setup:   setup{led, leavingC("a", "c"), restartingC},
+			request: execute,
+			refusal: "c may only be restarting",
+		},
+		{
+			name: "a node without a copy is restarting",
+			setup: setup{led, restartingC, func(w *world) {
+				w.state.Volumes[0].Members = []uint64{1, 2}
+			}},
+			request: execute,
+			change:  "on 1: [5], whole []",
+		},
+		{name: "a new address", request: execute, refusal: "not respond at 10.1.0.3:7420", setup: setup{func(w *world) {
+			w.status.Nodes[2].NewPeer = "10.1.0.3:7420"
+			w.status.Nodes[2].AbsentFor = 0
 		}}},
 		{name: "a wrong clock", request: execute, refusal: "compare the clocks", setup: setup{func(w *world) {
 			w.status.Nodes[1].State = api.NodeExpired
