@@ -399,3 +399,21 @@ func failBackSoon(t *testing.T, n *Node) {
 	}
 	command(t, n, "config", "apply", "--force", "-f", file)
 }
+
+// awaitLastNode waits until a node takes all others for lost, so that it can recover without them.
+func awaitLastNode(t *testing.T, last *Node) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+
+	for {
+		plan, err := last.api.Recover(ctx, api.RecoverRequest{})
+		mustAll(t, err)
+		if plan.Survivor != "" && len(plan.Objections) == 0 {
+			return
+		}
+
+		t.Logf("not ready to recover: %q", plan.Objections)
+		time.Sleep(5 * time.Second)
+	}
+}

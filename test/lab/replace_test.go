@@ -3,7 +3,6 @@
 package lab
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -115,23 +114,5 @@ func TestRecoverThroughCrashes(t *testing.T) {
 	state, err := last.api.State(t.Context())
 	if err != nil || len(state.Nodes) != 1 || len(state.Volumes) != 1 || len(state.Volumes[0].FormerGroups) != 1 {
 		t.Errorf("state: got %+v, %v, want one node, and one volume with one former group", state, err)
-	}
-}
-
-// awaitLastNode waits until a node takes all others for lost, so that it can recover without them.
-func awaitLastNode(t *testing.T, last *Node) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), longWait)
-	defer cancel()
-
-	for {
-		plan, err := last.api.Recover(ctx, api.RecoverRequest{})
-		mustAll(t, err)
-		if plan.Survivor != "" && len(plan.Objections) == 0 {
-			return
-		}
-
-		t.Logf("not ready to recover: %q", plan.Objections)
-		time.Sleep(5 * time.Second)
 	}
 }

@@ -200,12 +200,10 @@ func (c *Cluster) MustRecover(n *Node, request api.RecoverRequest) api.Recovery 
 	var err error
 	Await(c.T, func() bool {
 		plan, err = n.API().Recover(c.Context(), request)
-		if err == nil {
-			return true
-		}
-		starting := strings.Contains(err.Error(), "no node is running")
-		return !starting && !strings.Contains(err.Error(), "may only be restarting")
-	}, func() string { return fmt.Sprint(err) })
+		outcome := fmt.Sprint(err, plan.Objections)
+		tooEarly := strings.Contains(outcome, "may only be restarting") && !request.Force
+		return !tooEarly && !strings.Contains(outcome, "no node is running")
+	}, func() string { return fmt.Sprint(err, plan.Objections) })
 	if err != nil {
 		c.T.Fatal(err)
 	}

@@ -20,7 +20,14 @@ type plan struct {
 	api.Recovery
 	state  *cluster.State
 	status *api.Status // as seen by the node that creates the plan
+	inventory
+}
+
+// inventory is what the data nodes have reported about their replicas.
+type inventory struct {
 	copies []api.LastCopy
+	// unlisted holds the nodes that were asked in vain, and so may have any replica.
+	unlisted []uint64
 }
 
 // addObjection records an objection to the recovery, once even if several volumes give rise to it.
@@ -91,19 +98,20 @@ func (p *plan) continueVolumes(only string) {
 			continue
 		}
 
+		for _, node := range p.status.Nodes {
+			if slices.Contains(volume.ReplicaNodes(), node.ID) {
+				p.checkStopped(&node)
+			}
+		}
+
 		best, _ := p.bestCopy(volume)
 		if best == nil || best.Problem != "" {
 			p.Lost = append(p.Lost, name)
 			p.checkUnopened(volume)
 			continue
 		}
-		p.choose(best)
 
-		for _, node := range p.status.Nodes {
-			if slices.Contains(volume.ReplicaNodes(), node.ID) {
-				p.checkStopped(&node)
-			}
-		}
+		p.choose(best)
 		p.checkDisks(volume)
 		if p.allHealthy(volume, live) {
 			p.addObjection("all nodes of volume %s are up and have their copies, "+
@@ -223,6 +231,9 @@ func (p *plan) continueAlone() {
 // evidence before they suggest a recovery.
 func (p *plan) checkStopped(node *api.NodeStatus) {
 	switch {
+	case node.Responds() && slices.Contains(p.unlisted, node.ID):
+		p.addObjection("node %s is up, but has not listed its copies in time: check its load, and try again",
+			node.Name)
 	case node.Responds() || node.Gone():
 	case node.State == api.NodeOldKeys || node.State == api.NodeNewKeys:
 		p.addObjection("node %s is not lost, but has other keys: see `holdfast node readmit --help`", node.Name)
@@ -294,9 +305,9 @@ func (p *plan) checkPair(ownFaults []api.Fault) {
 	}
 }
 
-// newPlan returns an empty plan. copies lists the remaining replicas.
-func newPlan(state *cluster.State, status *api.Status, copies []api.LastCopy) *plan {
-	p := &plan{state: state, status: status, copies: copies}
+// newPlan returns an empty plan.
+func newPlan(state *cluster.State, status *api.Status, remaining inventory) *plan {
+	p := &plan{state: state, status: status, inventory: remaining}
 	p.Cluster = state.Name
 	// Empty lists are encoded as [] in JSON, whereas nil would be null.
 	p.Abandoned = []string{}

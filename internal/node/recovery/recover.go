@@ -185,11 +185,11 @@ func unsettled(status *api.Status, began time.Time, longestElection time.Duratio
 }
 
 // askCopies collects the replicas of all data nodes that respond.
-func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.LastCopy {
-	limited, cancel := context.WithTimeout(ctx, copiesTimeout)
+func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) inventory {
+	limited, cancel := pace.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
 
-	all := r.cfg.Copies()
+	all := inventory{copies: r.cfg.Copies()}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	for i := range state.Nodes {
@@ -197,25 +197,31 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 		if number == r.cfg.Self || durable.IsWitness(number) {
 			continue
 		}
-		client, err := r.cfg.Peers.Client(number, "" /* by */)
-		if err != nil {
-			continue
-		}
 
 		asking.Go(func() {
-			copies, err := peerapi.OpCopies.Call(limited, client.Conn, api.None{})
-			if err != nil {
-				return // not responding
-			}
+			copies, err := r.copiesOf(limited, number)
 
 			mu.Lock()
 			defer mu.Unlock()
-			all = append(all, copies...)
+			if err != nil {
+				all.unlisted = append(all.unlisted, number)
+				return
+			}
+			all.copies = append(all.copies, copies...)
 		})
 	}
 
 	asking.Wait()
 	return all
+}
+
+// copiesOf asks another node for its replicas.
+func (r *Recoverer) copiesOf(ctx context.Context, node uint64) ([]api.LastCopy, error) {
+	client, err := r.cfg.Peers.Client(node, "" /* by */)
+	if err != nil {
+		return nil, err
+	}
+	return peerapi.OpCopies.Call(ctx, client.Conn, api.None{})
 }
 
 // checkAddresses adds an objection for each volume whose address still responds, which suggests

@@ -281,6 +281,20 @@ func TestRecover(t *testing.T) {
 			request: execute,
 			change:  "on 1: [5], whole []",
 		},
+		{name: "a node does not list its copies", request: execute, refusal: "b is up, but has not listed", setup: setup{
+			func(w *world) { w.status.Nodes[1].State = api.NodeAnswers },
+		}},
+		{name: "a member does not list its copies", request: execute, refusal: "b is up, but has not listed", setup: setup{
+			led,
+			func(w *world) { w.status.Nodes[1].State = api.NodeAnswers },
+		}},
+		{
+			name:    "the only usable copy may be on a restarting node",
+			setup:   setup{led, copyAt(1, api.LastCopy{Problem: "damaged"}), restartingC},
+			request: execute,
+			refusal: "c may only be restarting",
+			lost:    true,
+		},
 		{name: "a new address", request: execute, refusal: "not respond at 10.1.0.3:7420", setup: setup{func(w *world) {
 			w.status.Nodes[2].NewPeer = "10.1.0.3:7420"
 			w.status.Nodes[2].AbsentFor = 0
@@ -295,7 +309,7 @@ func TestRecover(t *testing.T) {
 			setup: setup{led, func(w *world) {
 				w.state.Volumes[0].Spec.Disk = "fast"
 				w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
-				w.status.Nodes[1].State = api.NodeAnswers
+				w.has(2, api.LastCopy{Problem: "gone"})
 			}},
 		},
 		{name: "a missing disk", request: execute, refusal: "only not mounted", setup: setup{led, func(w *world) {

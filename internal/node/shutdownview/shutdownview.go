@@ -52,10 +52,13 @@ func (v *Viewer) View(ctx context.Context, announce bool) (shutdown.View, error)
 	state := v.cfg.State()
 	hosts := nodeHosts(ctx, state)
 	view := shutdown.View{Self: shutdown.Machine{Node: v.cfg.Name, ShuttingDown: v.shuttingDown.Load()}}
+
+	// A replica on a hung disk is slow to give its status, and such delays must not add up.
+	groups := wait.Each(state.Volumes, func(volume cluster.Volume) core.Status { return v.cfg.Raft(volume.ID) })
 	for i := range state.Volumes {
 		recorded := &state.Volumes[i]
 		volume := shutdown.Volume{Name: recorded.Spec.Name, Servers: serversOf(&recorded.Spec, hosts)}
-		volume.Voters, volume.Joint = votersOf(state, recorded, v.cfg.Raft(recorded.ID))
+		volume.Voters, volume.Joint = votersOf(state, recorded, groups[i])
 		view.Volumes = append(view.Volumes, volume)
 	}
 
