@@ -270,10 +270,16 @@ func (p *plan) checkDisks(volume *cluster.Volume) {
 	}
 }
 
-// checkUnopened objects to giving up a replica that its node only fails to open.
+// checkUnopened objects to giving up a replica that its node only fails to open. It leaves a
+// replica whose disk is missing to checkDisks, which has better advice.
 func (p *plan) checkUnopened(volume *cluster.Volume) {
 	for _, replica := range p.copies {
-		if replica.Group == volume.ID && replica.Unopened {
+		if replica.Group != volume.ID || !replica.Unopened {
+			continue
+		}
+
+		node := p.status.NodeNamed(replica.Node)
+		if node == nil || node.DiskRemedy(volume.Spec.Name, volume.DiskOn(node.ID)) == "" {
 			p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
 				replica.Node, volume.Spec.Name, replica.Problem)
 		}

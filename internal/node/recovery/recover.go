@@ -186,10 +186,11 @@ func unsettled(status *api.Status, began time.Time, longestElection time.Duratio
 
 // askCopies collects the replicas of all data nodes that respond.
 func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) inventory {
+	// A slow disk here must not use up the time of the other nodes.
+	all := inventory{copies: r.cfg.Copies()}
 	limited, cancel := pace.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
 
-	all := inventory{copies: r.cfg.Copies()}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	for i := range state.Nodes {

@@ -337,6 +337,12 @@ func TestRecover(t *testing.T) {
 			refusal: "cannot open its copy: the disk is full",
 		},
 		{
+			name:    "a copy cannot be opened without its fast part",
+			setup:   setup{led, copyAt(2, api.LastCopy{Problem: "no disk", Unopened: true}), lacksFastPart(2)},
+			request: execute,
+			refusal: "if it is only not mounted",
+		},
+		{
 			name: "the last copy cannot be opened",
 			setup: setup{
 				led,

@@ -212,15 +212,12 @@ func (p *report) whyUnopened() string {
 		return "the node is still opening or closing it"
 	}
 
-	mayBeIntact := errors.Is(p.err, errMountFormerFast) || capacity.IsFull(p.err) || vfs.Exhausted(p.err)
-	if unusable, ok := errors.AsType[*disk.UnusableError](p.err); ok && unusable.Disk != nil {
-		health := unusable.Disk.Health()
-		mayBeIntact = health.InUse || health.State == api.DiskHung
+	// Only proof of damage counts. Any other cause may pass, or may have passed since the attempt.
+	isLost := volumeserver.IsCorrupt(p.err) || errors.Is(p.err, core.ErrFilesGone)
+	if isLost && !errors.Is(p.err, errMountFormerFast) {
+		return ""
 	}
-	if mayBeIntact {
-		return p.err.Error()
-	}
-	return ""
+	return p.err.Error()
 }
 
 // VolumesOn returns the volumes whose replicas have files on the named disk, or are to have them.

@@ -1,0 +1,33 @@
+package replicas
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+
+	"holdfast/internal/node/disk"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/storage/wal"
+)
+
+func TestWhyUnopened(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		err    error
+		listed bool
+	}{
+		{name: "still opening", listed: true},
+		{name: "full disk", err: syscall.ENOSPC, listed: true},
+		{name: "no permission", err: syscall.EACCES, listed: true},
+		{name: "a bug", err: errors.New("panic: index out of range"), listed: true},
+		{name: "its disk was missing at the last attempt", err: &disk.UnusableError{}, listed: true},
+		{name: "its former fast part is not mounted", err: errMountFormerFast, listed: true},
+		{name: "damaged log", err: wal.ErrCorrupt},
+		{name: "deleted files", err: core.ErrFilesGone},
+	} {
+		published := report{state: closed, assignment: assigned, err: tt.err}
+		if why := published.whyUnopened(); (why != "") != tt.listed {
+			t.Errorf("%s: the reason is %q; want one: %t", tt.name, why, tt.listed)
+		}
+	}
+}
