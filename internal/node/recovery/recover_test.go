@@ -139,6 +139,7 @@ func TestRecover(t *testing.T) {
 		}
 	}
 	restartingC := func(w *world) { w.status.Nodes[2].AbsentFor = 20 * time.Second }
+	onlyStatusOfB := func(w *world) { w.status.Nodes[1].State = api.NodeAnswers }
 	type setup []func(*world)
 
 	for _, tt := range []struct {
@@ -259,7 +260,12 @@ func TestRecover(t *testing.T) {
 		{name: "a node has just lost power", request: execute, change: alone, setup: setup{func(w *world) {
 			w.elapsed = func(d time.Duration) { w.status.Nodes[1].Connected = d < 3*time.Second }
 		}}},
-		{name: "a node is restarting", setup: setup{restartingC}, request: execute, refusal: "c may only be restarting"},
+		{
+			name:    "a node is restarting",
+			setup:   setup{restartingC},
+			request: execute,
+			refusal: "c may only be restarting",
+		},
 		{name: "a node is restarting, forced", setup: setup{restartingC}, request: force, change: alone},
 		{
 			name:    "a member is restarting",
@@ -281,13 +287,18 @@ func TestRecover(t *testing.T) {
 			request: execute,
 			change:  "on 1: [5], whole []",
 		},
-		{name: "a node does not list its copies", request: execute, refusal: "b is up, but has not listed", setup: setup{
-			func(w *world) { w.status.Nodes[1].State = api.NodeAnswers },
-		}},
-		{name: "a member does not list its copies", request: execute, refusal: "b is up, but has not listed", setup: setup{
-			led,
-			func(w *world) { w.status.Nodes[1].State = api.NodeAnswers },
-		}},
+		{
+			name:    "a node does not list its copies",
+			setup:   setup{onlyStatusOfB},
+			request: execute,
+			refusal: "b is up, but has not listed",
+		},
+		{
+			name:    "a member does not list its copies",
+			setup:   setup{led, onlyStatusOfB},
+			request: execute,
+			refusal: "b is up, but has not listed",
+		},
 		{
 			name:    "the only usable copy may be on a restarting node",
 			setup:   setup{led, copyAt(1, api.LastCopy{Problem: "damaged"}), restartingC},
