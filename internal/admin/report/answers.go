@@ -152,6 +152,12 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		adoptLeadersView(volume, other)
 	}
 
+	if outage := outageDespiteLeader(status, volume, unservedFor); outage > 0 {
+		volume.Leader = ""
+		volume.Safety = api.SafetyDown
+		unservedFor = outage
+	}
+
 	// Only its leader knows whether a volume is safe and served.
 	isolated := len(a.Nodes) == 0 && len(status.Nodes) > 1
 	mayHaveLeader := volume.Leader != "" || isolated
@@ -172,6 +178,23 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	volume.LongWaits = waits
 	volume.Voting = currentVoting(volume, voting)
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
+}
+
+// outageDespiteLeader returns how long a volume has been unserved if the node that its status names
+// as the leader cannot be one, and otherwise 0. A member that does not campaign, such as a new copy
+// or a witness, remembers its last leader until it hears from another. unservedFor is the outage
+// that the replicas report. While there is none, the name only means that an election is due.
+func outageDespiteLeader(status *api.Status, volume *api.VolumeStatus, unservedFor time.Duration) time.Duration {
+	named := status.NodeNamed(volume.Leader)
+	switch {
+	case named == nil || isLeadersView(volume):
+		return 0
+	case named.Gone():
+		return cmp.Or(unservedFor, named.AbsentFor)
+	case named.Slow() || named.State.Untrusted():
+		return 0 // it may be leading the nodes that can reach it
+	}
+	return unservedFor
 }
 
 // currentVoting returns voting, or nothing if it names a node that has since left the volume. It
