@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 )
 
 // Answers holds the results of querying the other nodes, by node number. A node that appears in no
@@ -126,8 +127,9 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	waits := volume.LongWaits
 	unservedFor := volume.UnservedFor
 	voting := volume.Voting
+	sightings := []leaderSighting{{by: status.ID, leader: volume.Leader, term: volume.Term}}
 
-	for _, answer := range a.Nodes {
+	for number, answer := range a.Nodes {
 		i := slices.IndexFunc(answer.Volumes, func(v api.VolumeStatus) bool { return v.ID == volume.ID })
 		if i < 0 {
 			continue
@@ -149,13 +151,14 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		if other.UnservedFor > 0 && shortest {
 			unservedFor = other.UnservedFor
 		}
+
+		sightings = append(sightings, leaderSighting{by: number, leader: other.Leader, term: other.Term})
 		adoptLeadersView(volume, other)
 	}
 
-	if outage := outageDespiteLeader(status, volume, unservedFor); outage > 0 {
-		volume.Leader = ""
-		volume.Safety = api.SafetyDown
-		unservedFor = outage
+	volume.Voting = currentVoting(volume, voting)
+	if !isLeadersView(volume) {
+		adoptLeadersName(status, volume, sightings)
 	}
 
 	// Only its leader knows whether a volume is safe and served.
@@ -176,25 +179,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	volume.Scrubs = scrubs
 	volume.LostFiles = lost
 	volume.LongWaits = waits
-	volume.Voting = currentVoting(volume, voting)
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
-}
-
-// outageDespiteLeader returns how long a volume has been unserved if the node that its status names
-// as the leader cannot be one, and otherwise 0. A member that does not campaign, such as a new copy
-// or a witness, remembers its last leader until it hears from another. unservedFor is the outage
-// that the replicas report. While there is none, the name only means that an election is due.
-func outageDespiteLeader(status *api.Status, volume *api.VolumeStatus, unservedFor time.Duration) time.Duration {
-	named := status.NodeNamed(volume.Leader)
-	switch {
-	case named == nil || isLeadersView(volume):
-		return 0
-	case named.Gone():
-		return cmp.Or(unservedFor, named.AbsentFor)
-	case named.Slow() || named.State.Untrusted():
-		return 0 // it may be leading the nodes that can reach it
-	}
-	return unservedFor
 }
 
 // currentVoting returns voting, or nothing if it names a node that has since left the volume. It
@@ -210,17 +195,54 @@ func currentVoting(volume *api.VolumeStatus, voting api.Voting) api.Voting {
 }
 
 // adoptLeadersView overwrites volume with other, another node's view of the same volume, if that
-// node is a leader. Between the views of two leaders, the higher term wins. Otherwise, if volume
-// names no leader, it takes just the name from other, unless other has an older term.
+// node is a leader. Between the views of two leaders, the higher term wins.
 func adoptLeadersView(volume, other *api.VolumeStatus) {
 	replaceable := !isLeadersView(volume) || other.Term > volume.Term
-	switch {
-	case isLeadersView(other) && replaceable:
+	if isLeadersView(other) && replaceable {
 		*volume = *other
-	case volume.Leader == "" && other.Leader != "" && other.Term >= volume.Term:
-		volume.Leader = other.Leader
-		volume.Safety = api.SafetyUnknown
 	}
+}
+
+// leaderSighting is the leader that a node's member of a volume follows, or "" for none.
+type leaderSighting struct {
+	by     uint64 // the node's number
+	leader string
+	term   uint64
+}
+
+// adoptLeadersName sets the leader of a volume for which no leader has responded. It takes the
+// credible name with the highest term, unless that term is older than this node's.
+func adoptLeadersName(status *api.Status, volume *api.VolumeStatus, sightings []leaderSighting) {
+	if volume.Leader != "" {
+		volume.Leader = ""
+		volume.Safety = api.SafetyDown
+	}
+
+	latest := volume.Term
+	for _, seen := range sightings {
+		isBetter := seen.term > latest || (seen.term == latest && volume.Leader == "")
+		if seen.leader != "" && isBetter && seen.isCredible(status, volume) {
+			volume.Leader = seen.leader
+			latest = seen.term
+		}
+	}
+}
+
+// isCredible reports whether the sighting may be current. A voting replica forgets a silent leader
+// when it campaigns. Other members never campaign, and so can remember one indefinitely.
+func (s leaderSighting) isCredible(status *api.Status, volume *api.VolumeStatus) bool {
+	member := nodeByID(status, s.by)
+	leader := status.NodeNamed(s.leader)
+	switch {
+	case member == nil || leader == nil:
+		return true // this node's cluster state is behind
+	case durable.IsWitness(s.by):
+		// A witness may be the only one to reach the leader, and its contacts are not merged.
+		return !leader.Responds()
+	case !volume.MayVote(member.Name):
+		return leader.Slow()
+	}
+	return true
 }
 
 // isLeadersView reports whether a volume's status comes from its leader.

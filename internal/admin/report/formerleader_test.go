@@ -2,70 +2,73 @@ package report
 
 import (
 	"testing"
-	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/raft/durable"
 )
 
-// TestFormerLeader queries node a, which has no copy. The new copy on node b has no vote, and still
-// names node c as the leader. Node d is a follower.
+// TestFormerLeader queries a node without a copy about a volume whose leader has not responded as
+// such. Node c was the last to lead.
 func TestFormerLeader(t *testing.T) {
-	const outage = 20 * time.Second
-	leaderless := api.VolumeStatus{Role: "candidate", Safety: api.SafetyDown, UnservedFor: outage}
-	following := api.VolumeStatus{Role: "follower", Safety: api.SafetyUnknown, Leader: "c"}
+	const (
+		queried = iota + 1
+		learner
+		former
+		voter
+		witness = durable.WitnessBit | 5
+	)
+	type views map[uint64]api.VolumeStatus
+
+	names := map[uint64]string{queried: "a", learner: "b", former: "c", voter: "d", witness: "w"}
+	following := api.VolumeStatus{Role: "follower", Leader: "c", Term: 2}
+	leaderless := api.VolumeStatus{Role: "candidate", Term: 2}
+	closed := api.VolumeStatus{Role: "none"}
 
 	for _, tt := range []struct {
 		name string
-		// others has the views of the nodes that respond, besides b.
-		others map[uint64]api.VolumeStatus
-		// contact is what node b knows of node c.
-		contact     api.NodeStatus
-		leader      string
-		unservedFor time.Duration
+		// views has the nodes that respond.
+		views views
+		// connected means that one of them has a connection to node c.
+		connected bool
+		leader    string
 	}{
-		{name: "it has stepped down", others: map[uint64]api.VolumeStatus{3: leaderless}, unservedFor: outage},
+		{name: "it has stepped down", views: views{learner: following, former: leaderless}},
+		{name: "it is down", views: views{learner: following, voter: leaderless}},
+		{name: "all voters are down", views: views{learner: following}},
+		{name: "its copy is closed", views: views{witness: following, former: closed}},
+		{name: "it has only just died", views: views{learner: following, voter: following}, leader: "c"},
+		{name: "it is slow", views: views{learner: following, voter: leaderless}, connected: true, leader: "c"},
+		{name: "only the witness reaches it", views: views{witness: following, voter: leaderless}, leader: "c"},
 		{
-			name:        "it is down",
-			others:      map[uint64]api.VolumeStatus{4: leaderless},
-			contact:     api.NodeStatus{AbsentFor: outage},
-			unservedFor: outage,
-		},
-		{name: "all voters are lost", contact: api.NodeStatus{AbsentFor: time.Minute}, unservedFor: time.Minute},
-		{
-			name:    "it has only just died",
-			others:  map[uint64]api.VolumeStatus{4: following},
-			contact: api.NodeStatus{AbsentFor: time.Millisecond},
-			leader:  "c",
-		},
-		{
-			name:    "only some nodes are cut off from it",
-			others:  map[uint64]api.VolumeStatus{4: leaderless},
-			contact: api.NodeStatus{Connected: true},
-			leader:  "c",
+			name:   "it has a successor",
+			views:  views{witness: following, voter: {Role: "follower", Leader: "e", Term: 3}},
+			leader: "e",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			status := api.Status{ID: 1, Node: "a", Volumes: []api.VolumeStatus{{Role: "none", Safety: api.SafetyDown}}}
-			for i, name := range []string{"a", "b", "c", "d"} {
-				status.Nodes = append(status.Nodes, api.NodeStatus{ID: uint64(i + 1), Name: name, AbsentFor: time.Hour})
+			status := api.Status{ID: queried, Node: "a", Volumes: []api.VolumeStatus{{
+				Role:    "none",
+				Safety:  api.SafetyDown,
+				Members: []string{"b", "c", "d", "w"},
+				Voting:  api.Voting{Voters: []string{"c", "d", "w"}},
+			}}}
+			for number, name := range names {
+				connected := number == former && tt.connected
+				status.Nodes = append(status.Nodes, api.NodeStatus{ID: number, Name: name, Connected: connected})
 			}
 
-			tt.contact.ID = 3
-			answers := Answers{Nodes: map[uint64]api.Status{
-				2: {Nodes: []api.NodeStatus{tt.contact}, Volumes: []api.VolumeStatus{following}},
-			}}
-			for node, view := range tt.others {
-				answers.Nodes[node] = api.Status{Volumes: []api.VolumeStatus{view}}
+			answers := Answers{Nodes: map[uint64]api.Status{}}
+			for number, view := range tt.views {
+				answers.Nodes[number] = api.Status{Volumes: []api.VolumeStatus{view}}
 			}
 			answers.Merge(&status)
 
-			got := &status.Volumes[0]
-			if got.Leader != tt.leader || got.UnservedFor != tt.unservedFor {
-				t.Errorf("the leader is %q and the outage %v, want %q and %v",
-					got.Leader, got.UnservedFor, tt.leader, tt.unservedFor)
+			safety := api.SafetyUnknown
+			if tt.leader == "" {
+				safety = api.SafetyDown
 			}
-			if down := got.Safety == api.SafetyDown; down != (tt.leader == "") {
-				t.Errorf("the safety is %q with the leader %q", got.Safety, tt.leader)
+			if got := &status.Volumes[0]; got.Leader != tt.leader || got.Safety != safety {
+				t.Errorf("got leader %q and safety %q, want %q and %q", got.Leader, got.Safety, tt.leader, safety)
 			}
 		})
 	}

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
+	"holdfast/internal/raft/core"
 )
 
 // Issuer issues join tokens and certificates. by names the caller in events.
@@ -261,9 +262,11 @@ func dependentVolumes(status *api.Status, node string) []string {
 			continue
 		}
 
-		// A volume without a leader may be waiting for this node's data.
+		// A volume without a leader may be waiting for this node's data. A leader that is only named
+		// by others may be gone, and has not said which copies it has.
+		leaderResponded := volume.Role == core.RoleLeader.String()
 		hasOnlyCopy := volume.OneCopy && volume.Leader == node
-		if volume.Leader == "" || hasOnlyCopy || leaderIsFetching(&volume) {
+		if !leaderResponded || hasOnlyCopy || leaderIsFetching(&volume) {
 			names = append(names, volume.Name)
 		}
 	}

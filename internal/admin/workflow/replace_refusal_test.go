@@ -39,7 +39,8 @@ func TestReplaceRefusalDuringMove(t *testing.T) {
 // A new copy can lead before it has all file data, so a served volume may need a node too.
 func TestReplaceRefusalWhileLeaderFetches(t *testing.T) {
 	volume := api.VolumeStatus{
-		Name: "img", Members: []string{"a", "b", "c"}, Leader: "b", Replicas: []api.ReplicaStatus{{Node: "b"}},
+		Name: "img", Members: []string{"a", "b", "c"}, Replicas: []api.ReplicaStatus{{Node: "b"}},
+		Leader: "b", Role: "leader",
 	}
 	status := &api.Status{Volumes: []api.VolumeStatus{volume}}
 	if dependents := dependentVolumes(status, "a"); len(dependents) > 0 {
@@ -50,6 +51,14 @@ func TestReplaceRefusalWhileLeaderFetches(t *testing.T) {
 	got := replaceRefusal(status, "a", dependentVolumes(status, "a")).Error()
 	if !strings.Contains(got, "some files of img") {
 		t.Errorf("got %q, want a refusal for the files of img", got)
+	}
+}
+
+// Only the leader can tell whether the other copies have everything.
+func TestReplaceRefusalWithoutLeadersView(t *testing.T) {
+	volume := api.VolumeStatus{Name: "img", Members: []string{"a", "b", "c"}, Leader: "b", Role: "follower"}
+	if dependents := dependentVolumes(&api.Status{Volumes: []api.VolumeStatus{volume}}, "a"); len(dependents) == 0 {
+		t.Error("no volume depends on node a, although the leader of img has not responded")
 	}
 }
 
