@@ -262,9 +262,9 @@ func dependentVolumes(status *api.Status, node string) []string {
 			continue
 		}
 
-		// A volume without a leader may be waiting for this node's data. A leader that is only named
-		// by others may be gone, and has not said which copies it has.
-		leaderResponded := volume.Role == core.RoleLeader.String()
+		// A volume without a leader may be waiting for this node's data. A leader that others
+		// only name may be gone, and has not said which copies it has.
+		leaderResponded := volume.Leader != "" && volume.Role == core.RoleLeader.String()
 		hasOnlyCopy := volume.OneCopy && volume.Leader == node
 		if !leaderResponded || hasOnlyCopy || leaderIsFetching(&volume) {
 			names = append(names, volume.Name)
