@@ -15,11 +15,12 @@ func TestFormerLeader(t *testing.T) {
 		learner
 		former
 		voter
-		witness = durable.WitnessBit | 5
+		successor
+		witness = durable.WitnessBit | 6
 	)
 	type views map[uint64]api.VolumeStatus
 
-	names := map[uint64]string{queried: "a", learner: "b", former: "c", voter: "d", witness: "w"}
+	names := map[uint64]string{queried: "a", learner: "b", former: "c", voter: "d", successor: "e", witness: "w"}
 	following := api.VolumeStatus{Role: "follower", Leader: "c", Term: 2}
 	leaderless := api.VolumeStatus{Role: "candidate", Term: 2}
 	closed := api.VolumeStatus{Role: "none"}
@@ -49,8 +50,8 @@ func TestFormerLeader(t *testing.T) {
 			status := api.Status{ID: queried, Node: "a", Volumes: []api.VolumeStatus{{
 				Role:    "none",
 				Safety:  api.SafetyDown,
-				Members: []string{"b", "c", "d", "w"},
-				Voting:  api.Voting{Voters: []string{"c", "d", "w"}},
+				Members: []string{"b", "c", "d", "e", "w"},
+				Voting:  api.Voting{Voters: []string{"c", "d", "e", "w"}},
 			}}}
 			for number, name := range names {
 				connected := number == former && tt.connected
