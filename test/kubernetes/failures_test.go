@@ -148,6 +148,33 @@ func testFailures(kube cluster) {
 	kube.clear()
 }
 
+// testRecovery follows the guide after the loss of two disks. Unlike lost machines, the lost pods
+// are at once replaced by empty ones with the same names.
+func testRecovery(kube cluster) {
+	const survivor = "kubectl -n holdfast exec holdfast-2 -- holdfast"
+	kube.awaitHealthy("holdfast")
+
+	// Only the leader's copy is sure to have the last write.
+	kube.sh(survivor + " move main --to holdfast-2")
+	kube.bind("kept", "holdfast", "10Mi", "")
+	kube.startPod("owner", "guest1", sleeper, "kept")
+	kube.expect("owner", "echo before >/kept/file && cat /kept/file", "before")
+
+	kube.addDisks(strings.Fields(kube.sh("kubectl -n holdfast get pod holdfast-{0,1} -o jsonpath={..nodeName}"))...)
+	kube.sh("kubectl -n holdfast delete pvc/data-holdfast-{0,1} pod/holdfast-{0,1}")
+	began := time.Now()
+	kube.until(survivor + " status | grep 'CUT OFF'")
+	kube.until(survivor + " status -o json | grep 'holdfast recover'")
+	kube.Log(kube.sh(survivor + " recover --yes"))
+	kube.Logf("| two disks are lost, until the recovery has ended | %.0f s |", time.Since(began).Seconds())
+
+	kube.awaitHealthy("holdfast")
+	kube.expect("owner", "echo after >>/kept/file && cat /kept/file", "before\nafter")
+	kube.startPod("newcomer", "guest2", sleeper, "kept")
+	kube.expect("newcomer", "cat /kept/file", "before\nafter")
+	kube.clear()
+}
+
 // testScale compares the idle CPU time of the servers and controllers with 1 and 1,000 claims.
 func testScale(kube cluster) {
 	const claims, seconds = 1000, 30

@@ -39,6 +39,7 @@ func TestKubernetes(t *testing.T) {
 		c.step("Claims", testClaims)
 		c.step("Events", testEvents)
 		c.step("Failures", testFailures)
+		c.step("Recovery", testRecovery)
 		c.step("Scale", testScale)
 		c.step("Shutdown", testShutdown)
 	})
