@@ -66,6 +66,8 @@ type fakeNode struct {
 	locks    []api.LockStatus
 	top      api.Top
 	recovery api.Recovery
+	// recovered, if set, is called when a recovery is carried out.
+	recovered func()
 }
 
 // newFake creates a cluster of the given nodes, by default a, b and c. A node after the first is a
@@ -661,7 +663,10 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 	return code, stdout.String(), stderr.String()
 }
 
-func (f *fakeNode) Recover(context.Context, api.RecoverRequest) (api.Recovery, error) {
+func (f *fakeNode) Recover(_ context.Context, request api.RecoverRequest) (api.Recovery, error) {
+	if request.Do && f.recovered != nil {
+		f.recovered()
+	}
 	return f.recovery, f.err
 }
 

@@ -104,11 +104,18 @@ confirmed; 3 if a volume has no usable copy; 1 otherwise.`,
 				return err
 			}
 
+			before, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
+				return c.BriefStatus(ctx, true /* local */)
+			})
+			if err != nil {
+				return err
+			}
+
 			req.Do = true
 			if plan, err = o.askRecover(cmd, req); err != nil {
 				return err
 			}
-			if err := o.awaitRecovered(cmd, &plan); err != nil {
+			if err := o.awaitRecovered(cmd, &plan, &before); err != nil {
 				return err
 			}
 
@@ -278,13 +285,19 @@ func completeText(until time.Time) string {
 }
 
 // awaitRecovered waits until the plan's volumes are served again and, if one node continues alone,
-// until the abandoned nodes have left the cluster.
-func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
+// until the abandoned nodes have left the cluster. before is the status before the recovery.
+func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery, before *api.Status) error {
 	c, err := o.client()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
+	// New nodes may take the names of the abandoned ones at once, but never their IDs.
+	abandoned := func(node api.NodeStatus) bool {
+		former := before.NodeNamed(node.Name)
+		return former != nil && former.ID == node.ID && slices.Contains(plan.Abandoned, node.Name)
+	}
 
 	lastResponse := time.Now()
 	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
@@ -307,10 +320,10 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 			}
 		}
 
-		abandoned := func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) }
-		abandonedRemain := plan.Survivor != "" && slices.ContainsFunc(status.Nodes, abandoned)
-		done := len(unserved) == 0 && !abandonedRemain
-		return "waiting for " + api.List(unserved) + " to be served", done, nil
+		if len(unserved) > 0 {
+			return "waiting for " + api.List(unserved) + " to be served", false, nil
+		}
+		return "waiting for the lost nodes to be removed", !slices.ContainsFunc(status.Nodes, abandoned), nil
 	})
 }
 

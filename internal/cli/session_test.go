@@ -187,6 +187,39 @@ func TestRecover(t *testing.T) {
 	golden(t, "recover.txt", session.text.String())
 }
 
+// TestRecoverWithReusedNames checks that the command waits for the abandoned nodes to leave, but
+// not for new nodes that have their names. In Kubernetes, those may join between two polls.
+func TestRecoverWithReusedNames(t *testing.T) {
+	fake := newFake(t)
+	fake.recovery = api.Recovery{Cluster: "office", Survivor: "a", Abandoned: []string{"b", "c"}}
+
+	ctx, giveUp := context.WithCancel(fake.context())
+	defer giveUp()
+
+	const replacedAt = 3
+	var polls atomic.Int32
+	fake.recovered = func() {
+		fake.tweakWith(func(s *api.Status) {
+			poll := polls.Add(1)
+			if poll >= replacedAt {
+				s.NodeNamed("b").ID = 4
+				s.NodeNamed("c").ID = 5
+				s.Quorum.Voters = s.Quorum.Voters[:1] // the new nodes do not vote yet
+			}
+			if poll > replacedAt {
+				giveUp()
+			}
+		})
+	}
+
+	session := newSession(fake)
+	session.ctx = ctx
+	session.run(ExitOK, "recover", "--yes")
+	if got := polls.Load(); got != replacedAt {
+		t.Errorf("the command asked for the status %d times after the recovery, want %d", got, replacedAt)
+	}
+}
+
 // TestRecoverStopped checks that the administrator is told to start a node that does not restart.
 func TestRecoverStopped(t *testing.T) {
 	if startText(time.Second) == startText(time.Minute) || !strings.Contains(startText(time.Minute), "start it") {
