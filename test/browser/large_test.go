@@ -298,11 +298,15 @@ func TestLargeCluster(t *testing.T) {
 	browser.Await("main",
 		`AT RISK\s+51 volumes are.*10,000 clients.*affects 50 volumes.*Showing 12 of 101.*change number 999`)
 
+	// The page's periodic refreshes are left out, because their number depends on the time taken.
 	var first struct{ Bytes, MS float64 }
 	browser.Eval(`
 		const all = [...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")];
 		const status = all.find(e => e.name.includes("/v1/status"));
-		return {Bytes: all.reduce((sum, e) => sum + e.transferSize, 0), MS: status.responseEnd}`, &first)
+		const path = e => new URL(e.name).pathname;
+		const isRefresh = e => e.startTime > status.responseEnd && all.find(other => path(other) === path(e)) !== e;
+		const view = all.filter(e => !isRefresh(e));
+		return {Bytes: view.reduce((sum, e) => sum + e.transferSize, 0), MS: status.responseEnd}`, &first)
 	t.Logf("| the first view took %.0f kB, and had its status after %.0f ms", first.Bytes/1000, first.MS)
 	if first.Bytes < 30_000 || first.Bytes > 300_000 {
 		t.Errorf("the first view took %.0f bytes, want 30,000 to 300,000", first.Bytes)
