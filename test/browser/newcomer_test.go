@@ -17,6 +17,7 @@ func TestNewcomer(t *testing.T) {
 	mistypeSettings(page)
 	saveOneSetting(page)
 	nameUsers(page)
+	typeDuringLookup(page)
 	changeOwnPassword(page)
 	startWithoutVolumes(page)
 }
@@ -176,6 +177,32 @@ func nameUsers(page console) {
 	if err != nil || !strings.Contains(listed, "user 0 (root)") || !strings.Contains(site.configuration(), "2GiB") {
 		page.t.Errorf("quota list: got %s, %v; want root's name, and the quota that was set by name", listed, err)
 	}
+}
+
+// typeDuringLookup types into one field at the moment when the name in another has been found.
+func typeDuringLookup(page console) {
+	page.visit("volumes/demo/exports?path=/data")
+	page.follow("More for /data", "Set a quota in /data")
+	page.Choose("Applies to", "user")
+
+	var watching bool
+	page.Eval(`
+		const dialog = document.querySelector("dialog");
+		const observer = new MutationObserver(() => {
+			if (!dialog.textContent.includes("user 1 is daemon")) return;
+			observer.disconnect();
+			setTimeout(() => {
+				const size = [...dialog.querySelectorAll("label")].find(l => l.textContent === "Size").control;
+				size.value = "3g";
+				size.dispatchEvent(new Event("input", {bubbles: true}));
+			});
+		});
+		observer.observe(dialog, {childList: true, characterData: true, subtree: true});
+		return true`, &watching)
+
+	page.Fill("User", "daemon")
+	page.Await("dialog", "user 1 is daemon")
+	page.save("3GiB", `quota set demo /data --user 1 --size 3GiB`)
 }
 
 func changeOwnPassword(page console) {

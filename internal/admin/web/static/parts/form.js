@@ -78,7 +78,9 @@ function OwnerField({ kind, value, onInput, hint, ...rest }) {
   const isCurrent = asked === typed.trim();
   const account = isCurrent ? data?.[0] : undefined;
   const id = account ? String(account.id) : typed;
-  useEffect(() => {
+  // onInput replaces the whole draft with this rendering's. A deferred effect would undo what has
+  // been typed into another field meanwhile.
+  useLayoutEffect(() => {
     if (id !== value) onInput(id);
   }, [id]);
 
