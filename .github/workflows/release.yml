@@ -52,9 +52,11 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           version=${GITHUB_REF_NAME#v}
           grep -qxF "const Release = \"${version/-/\~}\"" holdfast.go || { echo "holdfast.go does not name release $version; set it, and tag again" >&2; exit 1; }
-          awk -v version="$version" '/^## / { found = $2 == version; next } found' CHANGELOG.md >/tmp/notes.md
-          [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $version'; add it, and tag again" >&2; exit 1; }
-          sed -i "s#](docs/#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/#g" /tmp/notes.md
+          section=$version
+          [[ $version != *-* ]] || section=Unreleased # a release candidate
+          awk -v section="$section" '/^## / { found = $2 == section; next } found' CHANGELOG.md >/tmp/notes.md
+          [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $section'; add it, and tag again" >&2; exit 1; }
+          sed -Ei "s#]\((docs/|KNOWN_ISSUES)#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1#g" /tmp/notes.md
           ./dev qualify -list
           echo "VERSION=$version" >>"$GITHUB_ENV"
           echo "HOLDFAST_REGISTRY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
