@@ -212,6 +212,11 @@ func (p *report) whyUnopened() string {
 		return "the node is still opening or closing it"
 	}
 
+	if volumeserver.ReadFailed(p.err) {
+		// The node does not read the metadata of a stopped replica again by itself.
+		return p.err.Error() + " (if its disk works again, restart the node)"
+	}
+
 	// Only proof of damage counts. Any other cause may pass, or may have passed since the attempt.
 	isLost := volumeserver.IsCorrupt(p.err) || errors.Is(p.err, core.ErrFilesGone)
 	if isLost && !errors.Is(p.err, errMountFormerFast) {

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/node/disk"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/wal"
 )
 
@@ -22,6 +23,8 @@ func TestWhyUnopened(t *testing.T) {
 		{name: "a bug", err: errors.New("panic: index out of range"), listed: true},
 		{name: "its disk was missing at the last attempt", err: &disk.UnusableError{}, listed: true},
 		{name: "its former fast part is not mounted", err: errMountFormerFast, listed: true},
+		{name: "a read has failed", err: store.Unreadable("get", syscall.EIO), listed: true},
+		{name: "damaged metadata", err: store.Unreadable("get", errors.New("checksum mismatch"))},
 		{name: "damaged log", err: wal.ErrCorrupt},
 		{name: "deleted files", err: core.ErrFilesGone},
 	} {

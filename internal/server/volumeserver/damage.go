@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"holdfast/internal/base/wait"
@@ -108,11 +109,25 @@ func IsCorrupt(err error) bool {
 	return errors.Is(err, wal.ErrCorrupt) || txn.IsDamage(err) || diskstore.IsCorrupt(err)
 }
 
+// ReadFailed reports whether a replica stopped or failed to open because its disk returned an I/O
+// error. Unlike bad data, that is no proof of damage: a loose cable has the same effect.
+func ReadFailed(err error) bool {
+	if stopped, marked := errors.AsType[*stoppedError](err); marked {
+		return stopped.readFailed
+	}
+	return errors.Is(err, syscall.EIO)
+}
+
 // errStopped returns the error that prevents opening a replica that was stopped by damage.
 func (m *damageMark) errStopped() error { return &stoppedError{mark: m} }
 
 // stoppedError says that a replica is damaged, and since when.
-type stoppedError struct{ mark *damageMark }
+type stoppedError struct {
+	mark *damageMark
+	// readFailed is set if the last reading of the metadata ended with an I/O error. That error is
+	// not wrapped, because it would then count as a failure of the whole disk.
+	readFailed bool
+}
 
 func (e *stoppedError) Error() string {
 	return fmt.Sprintf("its copy is damaged, since %s: %s", e.mark.Since.Local().Format(time.DateTime), e.mark.What)
@@ -132,7 +147,7 @@ func (d *damage) open(dir string, previousErr error) error {
 
 	// If the previous attempt failed for the same mark, the metadata has already been read in vain.
 	if stopped, ok := errors.AsType[*stoppedError](previousErr); ok && stopped.mark.Since.Equal(mark.Since) {
-		return mark.errStopped()
+		return stopped
 	}
 
 	d.log.Info("this copy was stopped by damage; reading its metadata", "since", mark.Since)
@@ -142,7 +157,7 @@ func (d *damage) open(dir string, previousErr error) error {
 	}
 	if err != nil {
 		d.log.Error("the metadata of this copy is damaged", "err", err)
-		return mark.errStopped()
+		return &stoppedError{mark: mark, readFailed: ReadFailed(err)}
 	}
 
 	// The replica may run again. It stays marked until a check has read its file data too.
