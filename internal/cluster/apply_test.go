@@ -150,6 +150,51 @@ func TestReplace(t *testing.T) {
 	}
 }
 
+// TestSpareReplacementToken uses a token after the node for which it was created has left. The
+// token must neither displace another node nor add a second witness.
+func TestSpareReplacementToken(t *testing.T) {
+	addToken := func(b *bench, id string, role Role) {
+		token := &Token{ID: id, Hash: []byte("h"), Role: role, Expires: b.now.Add(time.Hour), Replaces: "old"}
+		b.must(Command{AddToken: token})
+	}
+	joinWith := func(token, name string) Command {
+		node := Node{Name: name, Peer: token + ":7420", MaxVersion: clusterversion.Newest}
+		return Command{AddNode: &AddNode{Token: token, Hash: []byte("h"), Node: node}}
+	}
+
+	for _, tt := range []struct {
+		name      string
+		role      Role
+		removed   bool // the old node is removed, and not replaced
+		successor string
+		want      Code
+	}{
+		{name: "replaced under its name", role: RoleData, successor: "old", want: CodeDenied},
+		{name: "replaced under another name", role: RoleWitness, successor: "new", want: CodeDenied},
+		{name: "its name is reused", role: RoleData, removed: true, successor: "old", want: CodeDenied},
+		{name: "another witness has joined", role: RoleWitness, removed: true, successor: "new", want: CodeConflict},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := newBench(t)
+			b.join("b", RoleData)
+			b.join("old", tt.role)
+			addToken(b, "spare", tt.role)
+
+			if tt.removed {
+				b.must(Command{RemoveNode: &RemoveNode{Name: "old"}})
+				b.settle()
+				b.join(tt.successor, tt.role)
+			} else {
+				addToken(b, "used", tt.role)
+				b.must(joinWith("used", tt.successor))
+				b.settle()
+			}
+
+			b.refused(tt.want, joinWith("spare", "late"))
+		})
+	}
+}
+
 func TestReplaceInFullCluster(t *testing.T) {
 	b := newBench(t)
 	for number := 2; number <= MaxNodes; number++ {

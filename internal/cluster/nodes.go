@@ -60,14 +60,13 @@ func (c *change) addNode(request *AddNode) error {
 		return refuse(CodeConflict, "node %s already uses the address %s", other.Name, node.Peer)
 	}
 
-	addsWitness := token.Role == RoleWitness && token.Replaces == ""
 	switch {
 	case !hasRoomForNode(c.state, token.Replaces):
 		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.state.Nodes))
 	case node.MaxVersion < c.state.Version:
 		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; "+
 			"install the release that the other nodes run", c.state.Version, node.MaxVersion)
-	case addsWitness && c.state.witness() != nil:
+	case addsSecondWitness(c.state, token):
 		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one",
 			c.state.witness().Name)
 	}
@@ -89,6 +88,7 @@ func (c *change) addNode(request *AddNode) error {
 	if token.Replaces != "" {
 		c.replaceNode(token.Replaces, &node)
 	}
+	c.dropSpareTokens(token.Replaces, node.Name)
 	c.state.Nodes = append(c.state.Nodes, node)
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == request.Token })
 	c.state.Revision++
@@ -97,6 +97,30 @@ func (c *change) addNode(request *AddNode) error {
 	c.event(event.Node, node.Name, noVolume, "joined as node %s (%s) at %s",
 		formatNumber(node.Number), node.Role, node.Peer)
 	return nil
+}
+
+// addsSecondWitness reports whether a node that joins with token would be a witness beside another.
+func addsSecondWitness(s *State, token *Token) bool {
+	witness := s.witness()
+	if token.Role != RoleWitness || witness == nil {
+		return false
+	}
+	if s.Version < clusterversion.SpareTokens {
+		return token.Replaces == ""
+	}
+	return token.Replaces != witness.Name
+}
+
+// dropSpareTokens removes the tokens that would replace a node with one of the given names, because
+// that node has been replaced or its name has passed to another. A token only records the name, and
+// would otherwise displace the new node.
+func (c *change) dropSpareTokens(names ...string) {
+	if c.state.Version < clusterversion.SpareTokens {
+		return
+	}
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool {
+		return t.Replaces != "" && slices.Contains(names, t.Replaces)
+	})
 }
 
 // hasRoomForNode reports whether another node may join. replaces names the node whose place it

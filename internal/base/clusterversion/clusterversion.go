@@ -206,3 +206,7 @@ const DelegationTerms = release12
 
 // EndorsedSessions demands that a member has signed a session of the web page with its own key.
 const EndorsedSessions = release12
+
+// SpareTokens keeps a token for replacing a node from displacing that node's successor, or from
+// adding a second witness.
+const SpareTokens = release12
