@@ -24,6 +24,8 @@ func TestWhyUnopened(t *testing.T) {
 		{name: "its disk was missing at the last attempt", err: &disk.UnusableError{}, listed: true},
 		{name: "its former fast part is not mounted", err: errMountFormerFast, listed: true},
 		{name: "a read has failed", err: store.Unreadable("get", syscall.EIO), listed: true},
+		{name: "a read of the log has failed", err: &wal.PayloadError{Unreadable: true}, listed: true},
+		{name: "damaged payload", err: &wal.PayloadError{}},
 		{name: "damaged metadata", err: store.Unreadable("get", errors.New("checksum mismatch"))},
 		{name: "damaged log", err: wal.ErrCorrupt},
 		{name: "deleted files", err: core.ErrFilesGone},

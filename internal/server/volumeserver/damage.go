@@ -115,6 +115,9 @@ func ReadFailed(err error) bool {
 	if stopped, marked := errors.AsType[*stoppedError](err); marked {
 		return stopped.readFailed
 	}
+	if payload, inLog := errors.AsType[*wal.PayloadError](err); inLog {
+		return payload.Unreadable
+	}
 	return errors.Is(err, syscall.EIO)
 }
 
@@ -124,8 +127,8 @@ func (m *damageMark) errStopped() error { return &stoppedError{mark: m} }
 // stoppedError says that a replica is damaged, and since when.
 type stoppedError struct {
 	mark *damageMark
-	// readFailed is set if the last reading of the metadata ended with an I/O error. That error is
-	// not wrapped, because it would then count as a failure of the whole disk.
+	// readFailed is set if the kernel refused the last reading of the metadata. That error is not
+	// wrapped, because it would then count as a failure of the whole disk.
 	readFailed bool
 }
 
@@ -157,7 +160,10 @@ func (d *damage) open(dir string, previousErr error) error {
 	}
 	if err != nil {
 		d.log.Error("the metadata of this copy is damaged", "err", err)
-		return &stoppedError{mark: mark, readFailed: ReadFailed(err)}
+
+		// Any refusal of the kernel may pass, such as that of a disk that has become read-only.
+		_, fromKernel := errors.AsType[syscall.Errno](err)
+		return &stoppedError{mark: mark, readFailed: fromKernel && !errors.Is(err, os.ErrNotExist)}
 	}
 
 	// The replica may run again. It stays marked until a check has read its file data too.

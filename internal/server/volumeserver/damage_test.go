@@ -25,6 +25,11 @@ func TestStoppedReplicaKeepsCause(t *testing.T) {
 			readFailed: true,
 		},
 		{
+			name:       "another error of the kernel",
+			create:     func(file string) error { return os.Symlink(file, file) },
+			readFailed: true,
+		},
+		{
 			name:   "bad data",
 			create: func(file string) error { return os.WriteFile(file, []byte("this is no manifest"), 0o600) },
 		},
