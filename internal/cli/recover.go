@@ -208,7 +208,9 @@ func (o *options) noCopyLeft(cmd *cobra.Command, plan *api.Recovery) error {
 
 		for i := range status.Nodes {
 			remedy := status.Nodes[i].DiskRemedy(name, volume.DiskOn(status.Nodes[i].Name))
-			if remedy != "" && slices.Contains(holders, status.Nodes[i].Name) {
+			// Nodes of earlier releases do not object to a missing disk here.
+			isNew := remedy != "" && !slices.Contains(plan.Objections, remedy)
+			if isNew && slices.Contains(holders, status.Nodes[i].Name) {
 				where = append(where, remedy)
 			}
 		}
@@ -217,7 +219,9 @@ func (o *options) noCopyLeft(cmd *cobra.Command, plan *api.Recovery) error {
 	if len(plan.Objections) > 0 {
 		// A copy is probably intact, and would be newer than any backup.
 		where = append(where, plan.Objections...)
-		return withCode(ExitAttention, fmt.Errorf("nothing was changed: %s", strings.Join(where, "; ")))
+		return withCode(ExitAttention, fmt.Errorf("nothing was changed: %s. "+
+			"Restore a backup (`holdfast backup restore`) only if no copy can be brought back",
+			strings.Join(where, "; ")))
 	}
 
 	slices.Sort(nodesToStart)

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -637,6 +638,39 @@ func TestDamagedOldBackup(t *testing.T) {
 	source.churn(5)
 	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
 	source.checkAll(t, target, nil)
+}
+
+// TestPassingReadErrors checks that no backup is harmed if a disk fails some reads and then works
+// again, although each I/O error counts as damage.
+func TestPassingReadErrors(t *testing.T) {
+	const keepAll = 100
+	source, intact := threeBackups(t, nil)
+	source.churn(10)
+	next := source.snapshot()
+
+	// Two failures in a row hit an object and its spare copy, and four also their second reading.
+	for _, failures := range []int{1, 2, 4} {
+		for first, reads := 0, 1; first < reads; first++ {
+			target := intact.clone()
+			reads = 0
+			flaky := target.with(func(op string) error {
+				if op != "get" {
+					return nil
+				}
+				reads++
+				if reads > first && reads <= first+failures {
+					return syscall.EIO
+				}
+				return nil
+			})
+
+			err := source.save(t.Context(), flaky, nil, next, keepAll)
+			if left := source.checkAll(t, target, nil); left < 3 {
+				t.Fatalf("%d failures after %d reads (%v) have left %d backups, want at least 3",
+					failures, first, err, left)
+			}
+		}
+	}
 }
 
 // TestLostPack checks that an intact backup does not expire in favor of one that lacks a pack.

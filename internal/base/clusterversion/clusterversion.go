@@ -210,3 +210,7 @@ const EndorsedSessions = release12
 // SpareTokens keeps a token for replacing a node from displacing that node's successor, or from
 // adding a second witness.
 const SpareTokens = release12
+
+// ListsUnopened changes no format. A node that supports it leaves a replica out of its list for a
+// recovery only if that replica is proven to be lost.
+const ListsUnopened = release12

@@ -10,6 +10,8 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/backing"
@@ -98,21 +100,15 @@ func (p *plan) continueVolumes(only string) {
 			continue
 		}
 
-		for _, node := range p.status.Nodes {
-			if slices.Contains(volume.ReplicaNodes(), node.ID) {
-				p.checkStopped(&node)
-			}
-		}
+		p.checkCopies(volume)
 
 		best, _ := p.bestCopy(volume)
 		if best == nil || best.Problem != "" {
 			p.Lost = append(p.Lost, name)
-			p.checkUnopened(volume)
 			continue
 		}
 
 		p.choose(best)
-		p.checkDisks(volume)
 		if p.allHealthy(volume, live) {
 			p.addObjection("all nodes of volume %s are up and have their copies, "+
 				"so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
@@ -139,10 +135,11 @@ func (p *plan) continueAfterRollback(name string, leaderless bool) error {
 			"volume %s has several copies, which detect and repair a rollback themselves", name)
 	}
 
+	p.checkCopies(volume)
+
 	best, _ := p.bestCopy(volume)
 	if best == nil || best.Problem != "" {
 		p.Lost = append(p.Lost, name)
-		p.checkUnopened(volume)
 		return nil
 	}
 
@@ -206,7 +203,7 @@ func (p *plan) continueAlone() {
 		}
 
 		best, own := p.bestCopy(volume)
-		p.checkDisks(volume)
+		p.checkCopies(volume)
 
 		betterElsewhere := best != nil && best != own && best.Problem == ""
 		if status := p.status.Volume(name); status != nil && report.IsServed(status) {
@@ -254,43 +251,73 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 	}
 }
 
-// checkDisks objects to continuing without a replica whose disk or fast part may only be unmounted,
-// full, or missing from the configuration.
-func (p *plan) checkDisks(volume *cluster.Volume) {
-	p.checkUnopened(volume)
+// checkCopies objects to doing without each replica of a volume that is not usable now, but is not
+// proven to be lost either.
+func (p *plan) checkCopies(volume *cluster.Volume) {
+	for i := range p.status.Nodes {
+		node := &p.status.Nodes[i]
+		if slices.Contains(volume.ReplicaNodes(), node.ID) {
+			p.checkStopped(node)
+		}
+	}
 
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
-		if !slices.Contains(volume.ReplicaNodes(), node.ID) || p.hasUsableCopy(node, volume) {
-			continue
-		}
-		if remedy := node.DiskRemedy(volume.Spec.Name, volume.DiskOn(node.ID)); remedy != "" {
-			p.addObjection("%s", remedy)
+		if !p.hasUsableCopy(node, volume) {
+			p.checkUnusable(node, volume)
 		}
 	}
 }
 
-// checkUnopened objects to giving up a replica that its node only fails to open. It leaves a
-// replica whose disk is missing to checkDisks, which has better advice.
-func (p *plan) checkUnopened(volume *cluster.Volume) {
-	for _, replica := range p.copies {
-		if replica.Group != volume.ID || !replica.Unopened {
-			continue
-		}
+// checkUnusable objects if a node that has offered no usable replica of a volume may still have an
+// intact one.
+func (p *plan) checkUnusable(node *api.NodeStatus, volume *cluster.Volume) {
+	name := volume.Spec.Name
+	isAssigned := slices.Contains(volume.ReplicaNodes(), node.ID)
+	replica := p.copyOn(node, volume)
+	diskRemedy := node.DiskRemedy(name, volume.DiskOn(node.ID))
 
-		node := p.status.NodeNamed(replica.Node)
-		if node == nil || node.DiskRemedy(volume.Spec.Name, volume.DiskOn(node.ID)) == "" {
-			p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
-				replica.Node, volume.Spec.Name, replica.Problem)
-		}
+	switch {
+	case isAssigned && diskRemedy != "":
+		// The disk or its fast part may only be unmounted, or missing from the configuration.
+		p.addObjection("%s", diskRemedy)
+	case replica != nil && replica.Unopened:
+		p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
+			node.Name, name, replica.Problem)
+	case isAssigned && replica == nil && p.mayOmitCopies(node):
+		p.addObjection("node %s may have the latest data of volume %s, but its release does not say why that "+
+			"copy is not open: see `holdfast status`, and restart that node unless the copy is lost",
+			node.Name, name)
 	}
+}
+
+// mayOmitCopies reports whether a data node has sent a list of replicas that may lack intact ones.
+// Releases 1.0 and 1.1 leave out most of those that they fail to open.
+func (p *plan) mayOmitCopies(node *api.NodeStatus) bool {
+	hasListed := !slices.Contains(p.unlisted, node.ID)
+	if node.ID == p.status.ID || durable.IsWitness(node.ID) || !hasListed {
+		return false
+	}
+
+	// Without a leader, the cluster cannot record that a node has gone back to an older release.
+	recorded := p.state.Node(node.ID)
+	if recorded == nil || recorded.Release != node.Release {
+		return true
+	}
+	return recorded.MaxVersion < clusterversion.ListsUnopened
+}
+
+// copyOn returns what a node has reported about its replica of a volume, or nil.
+func (p *plan) copyOn(node *api.NodeStatus, volume *cluster.Volume) *api.LastCopy {
+	return lists.Find(p.copies, func(replica *api.LastCopy) bool {
+		return replica.Group == volume.ID && replica.ID == node.ID
+	})
 }
 
 // hasUsableCopy reports whether a node has offered a replica from which the volume could continue.
 func (p *plan) hasUsableCopy(node *api.NodeStatus, volume *cluster.Volume) bool {
-	return slices.ContainsFunc(p.copies, func(replica api.LastCopy) bool {
-		return replica.Group == volume.ID && replica.ID == node.ID && replica.Problem == ""
-	})
+	replica := p.copyOn(node, volume)
+	return replica != nil && replica.Problem == ""
 }
 
 // checkPair objects to the recovery if this node belongs to a pair and is missing no data, because

@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peerapi/apitest"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -29,6 +30,7 @@ type world struct {
 	state   cluster.State
 	status  api.Status
 	copies  map[uint64]api.LastCopy // by node; a node without an entry does not respond
+	without uint64                  // a node that responds, but lists no copies
 	elapsed func(time.Duration)     // changes the status as time passes
 	refuse  error                   // the outcome of commands
 	changes []string
@@ -42,7 +44,8 @@ func newWorld(t *testing.T) *world {
 	w.status.Quorum.Leaderless = time.Minute
 
 	for i, name := range []string{"a", "b", "c"} {
-		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
+		w.state.Nodes = append(w.state.Nodes,
+			cluster.Node{Number: uint64(i + 1), Name: name, MaxVersion: clusterversion.ListsUnopened})
 		w.status.Nodes = append(w.status.Nodes,
 			api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent, AbsentFor: time.Minute})
 	}
@@ -93,6 +96,9 @@ func (w *world) Client(node uint64, _ string) (*peerapi.Client, error) {
 		if c, ok := w.copies[node]; ok {
 			return []api.LastCopy{c}, nil
 		}
+		if node == w.without {
+			return nil, nil
+		}
 		return nil, apitest.ErrSilent
 	}), nil
 }
@@ -140,6 +146,16 @@ func TestRecover(t *testing.T) {
 	}
 	restartingC := func(w *world) { w.status.Nodes[2].AbsentFor = 20 * time.Second }
 	onlyStatusOfB := func(w *world) { w.status.Nodes[1].State = api.NodeAnswers }
+	noCopyOnB := func(w *world) {
+		onlyStatusOfB(w)
+		w.without = 2
+	}
+	oldB := func(w *world) { w.state.Nodes[1].MaxVersion = clusterversion.ListsUnopened - 1 }
+	onlyOnB := func(w *world) {
+		w.state.Volumes[0].Members = []uint64{2}
+		clear(w.copies)
+	}
+	rolledBack := api.RecoverRequest{Volume: "main", RolledBack: true, Do: true}
 	type setup []func(*world)
 
 	for _, tt := range []struct {
@@ -364,6 +380,53 @@ func TestRecover(t *testing.T) {
 			refusal: "cannot open its copy: the disk is full",
 			lost:    true,
 		},
+		{
+			name:    "the last copy lacks its disk",
+			setup:   setup{led, onlyOnB, noCopyOnB, lacksFastPart(2)},
+			request: execute,
+			refusal: "if it is only not mounted",
+			lost:    true,
+		},
+		{
+			name:    "a copy that was rolled back lacks its disk",
+			setup:   setup{led, onlyOnB, noCopyOnB, lacksFastPart(2)},
+			request: rolledBack,
+			refusal: "if it is only not mounted",
+			lost:    true,
+		},
+		{
+			name:    "a copy that was rolled back is on a slow node",
+			setup:   setup{led, onlyOnB, onlyStatusOfB},
+			request: rolledBack,
+			refusal: "b is up, but has not listed",
+			lost:    true,
+		},
+		{name: "a member has lost its copy", setup: setup{led, noCopyOnB}, request: execute, change: "on 1: [5], whole []"},
+		{
+			name:    "a member of an old release lists no copy",
+			setup:   setup{led, noCopyOnB, oldB},
+			request: execute,
+			refusal: "node b may have the latest data",
+		},
+		{
+			name:    "a node of an old release would be given up",
+			setup:   setup{noCopyOnB, oldB},
+			request: execute,
+			refusal: "node b may have the latest data",
+		},
+		{
+			name:    "a member may have gone back to an old release",
+			setup:   setup{noCopyOnB, func(w *world) { w.status.Nodes[1].Release = "1.1.0" }},
+			request: execute,
+			refusal: "node b may have the latest data",
+		},
+		{
+			name:    "a member of an old release lists a damaged copy",
+			setup:   setup{led, copyAt(2, api.LastCopy{Problem: "damaged"}), oldB},
+			request: execute,
+			change:  "on 1: [5], whole []",
+		},
+		{name: "a node of an old release is lost", setup: setup{oldB}, request: execute, change: alone},
 		{name: "the copy needs no fast part", setup: setup{lacksFastPart(1)}, request: execute, change: alone},
 		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {
 			w.state.Timing.Tick = config.Duration(time.Second)
