@@ -156,13 +156,17 @@ func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, reques
 func (w Volumes) ChangeBackupKey(
 	ctx context.Context, name string, request api.BackupKeyRequest,
 ) (api.ChangedKey, error) {
-	state, volume, err := w.volume(ctx, name)
+	state, job, err := w.backupJob(ctx, name, request.Job)
 	if err != nil {
 		return api.ChangedKey{}, err
 	}
-	job, err := selectBackupJob(&volume.Spec, request.Job)
-	if err != nil {
-		return api.ChangedKey{}, err
+	if job.Repository.KeyFile == request.NewKeyFile {
+		if err := w.awaitUndecided(ctx); err != nil {
+			return api.ChangedKey{}, err
+		}
+		if state, job, err = w.backupJob(ctx, name, request.Job); err != nil {
+			return api.ChangedKey{}, err
+		}
 	}
 	if err := cluster.CheckBackupKeyChange(state, &job.Repository, request.NewKeyFile); err != nil {
 		return api.ChangedKey{}, invalid("%v", err)
@@ -220,6 +224,16 @@ func (w Volumes) setKeyFile(ctx context.Context, name string, step *peerapi.Back
 			fmt.Sprintf("%s was not checked on %s, which did not respond", step.NewKeyFile, api.List(silent)))
 	}
 	return change, err
+}
+
+// backupJob returns the replicated state, and in it the job that selectBackupJob selects.
+func (w Volumes) backupJob(ctx context.Context, volumeName, jobName string) (*cluster.State, *config.Backup, error) {
+	state, volume, err := w.volume(ctx, volumeName)
+	if err != nil {
+		return nil, nil, err
+	}
+	job, err := selectBackupJob(&volume.Spec, jobName)
+	return state, job, err
 }
 
 // selectBackupJob returns a job of a volume. The name may be empty if there is only one.

@@ -158,6 +158,15 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 		return api.GroupStatus{}, conflict("group %s may not run on node %q", name, target)
 	}
 
+	if group.Holder == node.Number && !group.Unmanaged {
+		if err := w.awaitUndecided(ctx); err != nil {
+			return api.GroupStatus{}, err
+		}
+		if _, group, err = w.group(ctx, name); err != nil {
+			return api.GroupStatus{}, err
+		}
+	}
+
 	// A group that is on the target already needs no command. An unmanaged one gets it anyway, so
 	// that the caller sees the cluster's refusal.
 	if group.Holder != node.Number || group.Unmanaged {

@@ -47,6 +47,14 @@ func (r Rotations) Rotate(ctx context.Context, request api.RotateRequest) (api.R
 	if err != nil {
 		return api.Rotation{}, err
 	}
+	if request.Finish && state.Rotation.Former == nil {
+		if err := r.awaitUndecided(ctx); err != nil {
+			return api.Rotation{}, err
+		}
+		if state, err = r.Cluster.State(ctx); err != nil {
+			return api.Rotation{}, err
+		}
+	}
 
 	switch {
 	case request.Finish && len(request.Without) > 0:

@@ -127,6 +127,17 @@ func confirmUnchanged[T any](
 	return nil
 }
 
+// awaitUndecided waits until the commands that have timed out have taken effect or are gone. It
+// takes the place of confirmUnchanged for a request that cannot be retried by its caller: if the
+// state leaves such a request nothing to do, it must call this and then read the state again.
+func (e Env) awaitUndecided(ctx context.Context) error {
+	if e.Drain == nil {
+		return nil
+	}
+	_, err := e.Drain(ctx)
+	return err
+}
+
 // doAt is like do for a command that is based on a revision. A conflict gets status 412 if the
 // configuration has changed since, which tells the caller to read it again and retry. A base of 0
 // means any revision.
