@@ -158,7 +158,7 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 		return api.GroupStatus{}, conflict("group %s may not run on node %q", name, target)
 	}
 
-	if group.Holder == node.Number && !group.Unmanaged {
+	if !needsMove(group, node) {
 		if err := w.awaitUndecided(ctx); err != nil {
 			return api.GroupStatus{}, err
 		}
@@ -167,9 +167,7 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 		}
 	}
 
-	// A group that is on the target already needs no command. An unmanaged one gets it anyway, so
-	// that the caller sees the cluster's refusal.
-	if group.Holder != node.Number || group.Unmanaged {
+	if needsMove(group, node) {
 		if err := checkTarget(status, group, node); err != nil {
 			return api.GroupStatus{}, err
 		}
@@ -179,6 +177,13 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 		}
 	}
 	return w.awaitRunning(ctx, name, target)
+}
+
+// needsMove reports whether it takes a command to have a group run on the target. An unmanaged
+// group always gets one, so that the caller sees the cluster's refusal.
+func needsMove(group *cluster.FailoverGroup, target *cluster.Node) bool {
+	leaving := group.Ending && group.Next != 0 && group.Next != target.Number
+	return group.Holder != target.Number || leaving || group.Unmanaged
 }
 
 // bestNode returns the best node for a group other than its current node, or "" if there is none.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"testing"
-	"testing/synctest"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
@@ -24,21 +23,26 @@ func withUndecided(fake *fakeCluster, commit func()) Env {
 }
 
 func TestMoveBehindUndecidedMove(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		fake := &fakeCluster{}
-		fake.state.Nodes = []cluster.Node{
-			{Number: 1, Name: "a", Role: cluster.RoleData},
-			{Number: 2, Name: "b", Role: cluster.RoleData},
-		}
-		fake.state.Failover = []cluster.FailoverGroup{{Spec: config.NewGroup("web"), Holder: 1}}
-		fake.status.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a"}}
-		env := withUndecided(fake, func() { fake.state.Failover[0].Holder = 2 })
+	for name, moved := range map[string]cluster.FailoverGroup{
+		"stopping": {Spec: config.NewGroup("web"), Holder: 1, Ending: true, Next: 2},
+		"arrived":  {Spec: config.NewGroup("web"), Holder: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fake := &fakeCluster{}
+			fake.state.Nodes = []cluster.Node{
+				{Number: 1, Name: "a", Role: cluster.RoleData},
+				{Number: 2, Name: "b", Role: cluster.RoleData},
+			}
+			fake.state.Failover = []cluster.FailoverGroup{{Spec: config.NewGroup("web"), Holder: 1}}
+			fake.status.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a"}}
+			env := withUndecided(fake, func() { fake.state.Failover[0] = moved })
 
-		_, err := Groups{Env: env}.Move(t.Context(), "web", api.MoveRequest{To: "a"})
-		if err != nil || len(fake.done) != 1 || fake.done[0].EndGroup.Next != 1 {
-			t.Errorf("got the commands %+v and %v, want a move back to node a", fake.done, err)
-		}
-	})
+			_, err := Groups{Env: env}.Move(t.Context(), "web", api.MoveRequest{To: "a"})
+			if err != nil || len(fake.done) != 1 || fake.done[0].EndGroup.Next != 1 {
+				t.Errorf("got the commands %+v and %v, want a move back to node a", fake.done, err)
+			}
+		})
+	}
 }
 
 // Someone who is told that the job still has its old key may throw the new one away.
