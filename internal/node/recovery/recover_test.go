@@ -401,7 +401,12 @@ func TestRecover(t *testing.T) {
 			refusal: "b is up, but has not listed",
 			lost:    true,
 		},
-		{name: "a member has lost its copy", setup: setup{led, noCopyOnB}, request: execute, change: "on 1: [5], whole []"},
+		{
+			name:    "a member has lost its copy",
+			setup:   setup{led, noCopyOnB},
+			request: execute,
+			change:  "on 1: [5], whole []",
+		},
 		{
 			name:    "a member of an old release lists no copy",
 			setup:   setup{led, noCopyOnB, oldB},
