@@ -278,6 +278,34 @@ func (db *database) verify(dir string) (count int) {
 	if err != nil || deltas != balances || !strings.Contains(out, "Bad checksums:  0") {
 		db.t.Errorf("the database in %s: got %q, want a count, two equal sums and no bad checksums", dir, out)
 		db.t.Log(sh(db.t, db.g, "grep -E 'ERROR|PANIC|could not' /tmp/log | tail -60"))
+		db.t.Logf("account, sum of its history, balance, and the places (page, slot) of its versions:\n%s",
+			db.wrongAccounts(dir))
 	}
 	return count
+}
+
+// wrongAccounts lists the accounts that are missing, or whose balance disagrees with their history.
+// It tells the two causes of unequal sums apart. If Linux has dropped a page that it could not
+// append, each of them has a version in a page that the log calls "beyond EOF". Any other account
+// points to a write that the server has lost.
+func (db *database) wrongAccounts(dir string) string {
+	db.t.Helper()
+
+	// The index still has the places of the rows that are gone. Its keys are little-endian.
+	const query = `create extension if not exists pageinspect;
+with history as (select aid, sum(delta) from pgbench_history group by aid),
+wrong as (
+	select aid, sum, abalance from history full join pgbench_accounts using (aid)
+	where abalance is distinct from coalesce(sum, 0)),
+entries as (
+	select decode(replace(data, ' ', ''), 'hex') as key, coalesce(tids, array[htid]) as places
+	from generate_series(1, pg_relation_size('pgbench_accounts_pkey') / 8192 - 1) as page,
+	bt_page_items('pgbench_accounts_pkey', page::int) where htid is not null and data <> '')
+select aid, sum, abalance, string_agg(places::text, ' ') from wrong left join entries
+on aid = get_byte(key, 0) + 256 * get_byte(key, 1) + 65536 * get_byte(key, 2)
+group by aid, sum, abalance order by aid limit 100;`
+
+	return sh(db.t, db.g, "cd /tmp; "+db.start(dir)+" >/dev/null; "+
+		db.as+"psql -h /tmp -qAt -F ' ' -P null=missing postgres <<'END' 2>&1\n"+query+"\nEND\n"+
+		db.as+"pg_ctl -w -D "+dir+" stop >/dev/null")
 }
