@@ -2,7 +2,10 @@
 
 package lab
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 // TestDovecotGuide follows the page, and kills leaders while mail is delivered, read and moved.
 func TestDovecotGuide(t *testing.T) {
@@ -30,7 +33,17 @@ func TestDovecotGuide(t *testing.T) {
 	}
 
 	guide.run("mail", "touch /tmp/stop")
-	guide.await("mail", "test -s /tmp/deliver.code -a -s /tmp/sort.code")
+	guide.await("mail", "test -s /tmp/deliver.code")
+
+	// Sorting is slower than delivery. On a busy machine, its backlog takes longer than one wait.
+	began := time.Now()
+	t.Logf("when the delivery ended:\n%s", guide.run("mail", "wc -l /tmp/deliver /tmp/sort"))
+	for guide.run("mail", "cat /tmp/sort.code 2>/dev/null || true") == "" {
+		sorted := guide.run("mail", "wc -l </tmp/sort")
+		guide.await("mail", "tail /tmp/sort; test -s /tmp/sort.code -o $(wc -l </tmp/sort) -gt "+sorted)
+	}
+	t.Logf("the rest was sorted in %v", round(time.Since(began)))
+
 	guide.run("mail", "tail /tmp/{deliver,sort,dovecot.log}; exit $(($(</tmp/deliver.code) | $(</tmp/sort.code)))")
 	count := guide.run("mail", "tail -1 /tmp/deliver")
 	t.Logf("messages delivered: %s", count)
